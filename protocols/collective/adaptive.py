@@ -7,7 +7,11 @@ A step of the run is one global batch, whoever trains it. In addition to the rul
   - Work that is lost with a peer is not credited, so later rounds make up for it.
   - A peer outside the plan fetches the state, says `Joining`, and enters the next round with an
     empty outer gradient. Nobody waits for its download: rounds grow longer until it has caught up.
-  - A peer on standby fetches nothing until its pause or the run ends.
+  - A peer on standby fetches nothing until its pause or the run ends, or the members stop
+    training (`activity`). It then takes the run over.
+  - A member that lacks its samples drops out of the plan (`data_wait`). It follows the run, and
+    enters it again when it has the samples that are assigned next.
+  - A peer that cannot train the last round does not end the run by itself.
   - After a missed round a peer asks where the others are, and retries. After `_RETRIES` it
     continues alone; if that forks the run, one side gives way as usual.
 """
@@ -16,12 +20,14 @@ from __future__ import annotations
 
 import math
 import statistics
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
 from murmura.protocols.averaging.events import Gathering
+from murmura.protocols.collective.activity import Activity
 from murmura.protocols.collective.collective import BROKEN_MAX, CALLED_MAX, Collective
+from murmura.protocols.collective.data_wait import DataWait
 from murmura.protocols.collective.events import (
     ApplyMean,
     AskStatus,
@@ -33,6 +39,7 @@ from murmura.protocols.collective.events import (
     MeanApplied,
     MeanArrived,
     RolledBack,
+    SamplesPrepared,
     StepWork,
     TimedStep,
     TrainStep,
@@ -48,19 +55,20 @@ from murmura.protocols.collective.messages import (
 from murmura.protocols.collective.plan import (
     OuterRates,
     Plan,
+    Report,
     Share,
     member_name,
     report_of,
     to_bytes,
 )
 from murmura.protocols.collective.planner import first_plan, next_plan
-from murmura.protocols.collective.progress import Taken
+from murmura.protocols.collective.progress import CHECK_S, Taken
 from murmura.protocols.collective.recipe import ALONE_S, Budget
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.collective.spot_checks import SpotCheck, Verifier
 from murmura.protocols.collective.workload import Workload
-from murmura.protocols.core import Received, Send
+from murmura.protocols.core import ContactsFound, Received, Send
 from murmura.protocols.ids import PeerID
 
 _RETRIES: Final = 2
@@ -77,6 +85,7 @@ class AdaptiveCollective(Collective):
 
     Args:
       first_step: where the run starts.
+      is_streamed: see `DataWait`.
       options: those of `Collective`.
     """
 
@@ -87,12 +96,17 @@ class AdaptiveCollective(Collective):
         budget: Budget,
         *,
         first_step: int = 0,
+        is_streamed: bool = False,
         **options: Any,
     ) -> None:
         super().__init__(own, spec, Schedule(1, spec.local_steps, budget.steps), **options)
         (self._fragment,) = self.fragments
         self.budget = budget
         self.workload = Workload()
+        self._data = DataWait(is_streamed=is_streamed)
+        self._activity = Activity()
+        self._seems_idle = False
+        """Members may have stopped waiting for us, because we lacked data."""
         self._name = member_name(own)
         self._first_plan = first_plan(budget, first_step)
         self._now_s = self._begun_s = 0.0
@@ -118,7 +132,7 @@ class AdaptiveCollective(Collective):
 
     @property
     def wake_at_s(self) -> float:
-        return min(super().wake_at_s, self._announce_at_s)
+        return min(super().wake_at_s, self._announce_at_s, self._data.changes_at_s(self._now_s))
 
     @property
     def plan(self) -> Plan:
@@ -127,13 +141,36 @@ class AdaptiveCollective(Collective):
     @property
     def status(self) -> PeerStatus:
         """A peer that only follows the run reports step 0, so that its old state outvotes nobody."""
-        return replace(super().status, step=0) if self.is_outside else super().status
+        follows = self.is_outside or (self.lacks_data and not self.workload.samples)
+        return replace(super().status, step=0) if follows else super().status
+
+    @property
+    def lacks_data(self) -> bool:
+        return self._data.has_stalled(self._now_s)
+
+    @property
+    def stands_still(self) -> bool:
+        """Whether the members have made no progress for long, as seen by a peer without a share."""
+        if self.share is not None or self._is_over or self.progress.is_fetching:
+            return False
+        return self._now_s >= self._still_at_s
+
+    @property
+    def _still_at_s(self) -> float:
+        """It takes two polls to see any progress."""
+        return self._activity.advanced_s + self._silent_s + 2 * CHECK_S
+
+    @property
+    def _silent_s(self) -> float:
+        """How long working members may take to announce a round."""
+        return min(_SILENT_MAX_S, 3 * self.plan.round_s) + self._spec.gather_ceiling_s
 
     @property
     def standby_until(self) -> int:
         """The step at which this peer's standby ends; 0 if it is not on standby."""
         until = next((item.until for item in self.plan.standby if item.name == self._name), 0)
-        return until if until and self.is_outside and self._members() else 0
+        is_spared = until and self.is_outside and self._members()
+        return until if is_spared and self._now_s < self._still_at_s else 0
 
     @property
     def run_step(self) -> int:
@@ -206,9 +243,10 @@ class AdaptiveCollective(Collective):
             self.workload.assign(positions)
 
     def _members(self) -> list[PeerID]:
-        """Return the other members of the plan that are still in the run."""
+        """Return the other members of the plan that are still in the run, and train."""
         names = {share.name for share in self.plan.shares}
         peers = (peer for peer in self.contacts if peer not in self.progress.apart)
+        peers = (peer for peer in peers if not self._activity.is_idle(peer, self._fragment.version))
         return [peer for peer in peers if not names or member_name(peer) in names]
 
     @property
@@ -242,28 +280,42 @@ class AdaptiveCollective(Collective):
     # --- events ---
 
     def start(self, now_s: float) -> list[CollectiveEffect]:
-        self._now_s = self._planned_s = now_s
-        return super().start(now_s)
+        self._now_s = self._planned_s = self._activity.advanced_s = now_s
+        return [*super().start(now_s), *self._data.requests()]
 
     def handle(self, event: CollectiveEvent) -> list[CollectiveEffect]:
         self._now_s = event.now_s
+        self._seems_idle |= self.lacks_data
         if isinstance(event, TimedStep):
             self.workload.timed_step(event.samples, event.gradient_s, event.overhead_s)
         elif isinstance(event, RolledBack):
             self.workload.rolled_back(in_transit=self._fragment.round != "none")
         elif isinstance(event, MeanApplied) and self._check:
             self._verifier.checked(self._check, event.wins)
-        effects, lineage_hash = super().handle(event), self._fragment.lineage_hash
+        elif isinstance(event, SamplesPrepared):
+            if self.lacks_data:
+                self.progress.doubt(event.now_s)
+            self._data.prepared(event.positions)
+        elif isinstance(event, ContactsFound):
+            self._activity.keep_only(frozenset(event.peers))
+        effects = [*super().handle(event), *self._data.requests()]
         asks = any(isinstance(effect, AskStatus) for effect in effects)
-        is_joining = not self.ready or self.is_outside or self.progress.is_behind
-        wants_work = not (self.standby_until or self._is_leaving)
+        return [*effects, *self._ask_for_work(asks=asks)]
+
+    def _ask_for_work(self, *, asks: bool) -> list[CollectiveEffect]:
+        """Say `Joining` with each poll and each new state, and when our data is back."""
+        now_s, lineage_hash = self._now_s, self._fragment.lineage_hash
+        resumes = self._seems_idle and not self.lacks_data and self._fragment.round == "none"
+        self._seems_idle &= not resumes
+        is_joining = resumes or not self.ready or self.is_outside or self.progress.is_behind
+        wants_work = not (self.standby_until or self._is_leaving or self.lacks_data)
         if not (is_joining and wants_work):
             self._announce_at_s = math.inf
-        elif asks or lineage_hash != self._announced or event.now_s >= self._announce_at_s:
-            self._announce_at_s = event.now_s + _JOINING_S / 2  # a download may take hours
+        elif resumes or asks or lineage_hash != self._announced or now_s >= self._announce_at_s:
+            self._announce_at_s = now_s + _JOINING_S / 2  # a download may take hours
             self._announced = lineage_hash
-            effects += [Send(peer, Joining(lineage_hash)) for peer in self.contacts[:CALLED_MAX]]
-        return effects
+            return [Send(peer, Joining(lineage_hash)) for peer in self.contacts[:CALLED_MAX]]
+        return []
 
     def _received(self, event: Received) -> Sequence[CollectiveEffect]:
         match event.message:
@@ -272,6 +324,8 @@ class AdaptiveCollective(Collective):
                 return self._look_up_members(event.now_s)
             case Joining(lineage_hash):
                 self._joining[event.peer] = lineage_hash, event.now_s
+                if lineage_hash == self._fragment.lineage_hash:
+                    self._activity.resumed(event.peer)
                 return ()
             case Overtaken(0, lineage_hash) if self.is_outside and event.peer in self._members():
                 return () if lineage_hash in self._fragment.hashes else self._cancel(0)
@@ -299,6 +353,7 @@ class AdaptiveCollective(Collective):
     def _status_answered(
         self, peer: PeerID, status: PeerStatus, stance: Stance
     ) -> Sequence[CollectiveEffect]:
+        self._activity.answered(self._now_s, peer, status)
         is_donor = peer in self.progress.repairs.get(0, ())
         if self.ready and len(status.fragments) == 1 and not is_donor and self._ignores(status):
             # Peers in step with us must count, or one Byzantine peer would outvote them.
@@ -312,9 +367,16 @@ class AdaptiveCollective(Collective):
         ours, (theirs,) = self._fragment, status.fragments
         if theirs.version < self.standby_until:
             return True
+        if self.lacks_data and status.step and ours.version < theirs.version < self._next_look:
+            return True
         if theirs.version < ours.version and (not status.step or theirs.lines[0] in ours.hashes):
             return True
         return self._is_alongside(status)
+
+    @property
+    def _next_look(self) -> int:
+        """The version that a peer without data fetches next, so as not to download every round."""
+        return min(self.budget.steps, self._fragment.version + self.round_steps)
 
     def _is_alongside(self, status: PeerStatus) -> bool:
         ours, (theirs,) = self._fragment, status.fragments
@@ -336,11 +398,24 @@ class AdaptiveCollective(Collective):
             member_name(peer): report_of(note, spot_checks=self._spec.spot_checks)
             for peer, note in zip(event.group, event.notes, strict=True)
         }
+        if self._data.is_streamed:
+            self._note_empty_reports(event, reports)
         if self._spec.spot_checks:
             self._check = self._verifier.choose(self.plan, reports)
         alone_s = self.workload.alone_s
         self._outcome = next_plan(self.budget, self.plan, event.version, reports, alone_s=alone_s)
         return ()
+
+    def _note_empty_reports(self, event: MeanArrived, reports: Mapping[bytes, Report]) -> None:
+        """A member that has trained none of its samples lacks them, and is not waited for again."""
+        for peer in event.group:
+            report = reports[member_name(peer)]
+            if report.samples or not report.backlog:
+                continue
+            self._activity.withdrew(peer, event.version)
+            if peer == self._own:
+                self._seems_idle = True
+                self._data.has_withdrawn = self._data.is_late(event.now_s)
 
     def _miss(self, now_s: float, fragment: Fragment) -> None:
         super()._miss(now_s, fragment)
@@ -364,6 +439,7 @@ class AdaptiveCollective(Collective):
         if finite and self._outcome is not None:
             fragment.plan, fragment.trained = self._outcome[1], max(0, fragment.trained)
             self.workload.averaged()
+            self._activity.advanced_s = now_s
             if self._began_alone:
                 self.workload.timed_alone(now_s - self._begun_s)
             if len(fragment.plan.shares) < len(fragment.group):
@@ -404,7 +480,11 @@ class AdaptiveCollective(Collective):
             self._heard[peer] = RoundBegins(index, version, self._fragment.lineage_hash)
 
     def _next_due(self, index: int, after: int) -> int:
-        return max(self.plan.version, self._fragment.round_version + 1)
+        """In place of a last round that we cannot train comes an earlier one, which plans it again."""
+        version, fragment = self.plan.version, self._fragment
+        if version >= self.budget.steps and (self.is_outside or self.lacks_data):
+            version = max(self.step, fragment.version + 1)
+        return max(version, fragment.round_version + 1)
 
     def _may_apply(self, fragment: Fragment) -> bool:
         return True
@@ -422,21 +502,38 @@ class AdaptiveCollective(Collective):
 
     def _train_or_average(self, now_s: float) -> Job | None:
         if self._is_over:
+            self._data.want(now_s, ())
             return super()._train_or_average(now_s)
         if self.share is None and not self.plan.shares:
             self._share_first_batch()
         share = self.share
+        self._data.want(now_s, self._next_samples())
         if self._fragment.round == "none" and not self._must_ask_before(0):
             is_due = self._is_share_due(share) if share else self._is_entry_due()
             if is_due:
                 return self._begin(0)
         if share is None or not self.workload.backlog or self.step >= self.budget.steps:
             return None
+        if self._data.is_waiting:
+            return None
         progress = min(self._position(share), self.budget.steps - 1)
         positions = self.workload.take(min(share.batch, self.budget.batch))
         return TrainStep(
             self._step_reached() - 1, StepWork(positions, progress, self.plan.lr_scale)
         )
+
+    def _next_samples(self) -> tuple[int, ...]:
+        """Return the samples that we need next.
+
+        Outside the plan, these are the first unassigned ones. They matter to a peer that has lacked
+        data, and to one that may have to take the run over.
+        """
+        batch = self.budget.batch
+        if self.share is not None and self.workload.backlog:
+            return self.workload.peek(min(self.share.batch, batch))
+        if (self._data.is_waiting or self._has_asked) and not self.standby_until:
+            return tuple(range(self.plan.cursor, self.plan.cursor + batch))
+        return ()
 
     def _call(self) -> int:
         """Return the version under which others have begun this round, or 0."""
@@ -448,6 +545,8 @@ class AdaptiveCollective(Collective):
         return max((version for version in calls if version in valid), default=0)
 
     def _is_share_due(self, share: Share) -> bool:
+        if self._data.is_late(self._now_s) and self._fresh < share.target and self.workload.backlog:
+            return self._is_due_without_data()
         is_idle = not (self.plan.shares or share.target) and self._first_worker in self.contacts
         silent_at_s = self._planned_s + _SILENT_MAX_S
         if is_idle and self._misses == 1 and not self._call() and self._now_s < silent_at_s:
@@ -461,6 +560,19 @@ class AdaptiveCollective(Collective):
         return bool(self._fresh and self._call()) and (
             is_late or self._fresh >= needed * share.target
         )
+
+    def _is_due_without_data(self) -> bool:
+        """Submit what we have when others begin the round, or when it should have ended."""
+        if self._call():
+            return not self._data.has_withdrawn
+        is_theirs_to_end = self.plan.version >= self.budget.steps and self._members()
+        if not (self.lacks_data and self._fresh and self.contacts) or is_theirs_to_end:
+            return False
+        due_s = self._planned_s + self.plan.round_s
+        if self._members() and self._now_s < due_s:
+            self._lost_until_s = due_s
+            return False
+        return True
 
     @property
     def _keeps_joiner_waiting(self) -> bool:
@@ -476,19 +588,15 @@ class AdaptiveCollective(Collective):
                 self.progress.doubt(self._now_s)
             return False
         if self._call():
-            return True
-        silent_at_s = (
-            self._planned_s
-            + min(_SILENT_MAX_S, 3 * self.plan.round_s)
-            + self._spec.gather_ceiling_s
-        )
+            return not self.lacks_data
+        silent_at_s = self._planned_s + self._silent_s
         if self._members() and self._now_s < silent_at_s:
             self._lost_until_s = silent_at_s
             return False
         if not self._has_asked:
             self._has_asked = True
             self.progress.doubt(self._now_s)
-        return self.progress.settled
+        return self.progress.settled and not self._data.is_waiting
 
     def _begin(self, index: int) -> BeginRound:
         if not self._is_over:

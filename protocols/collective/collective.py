@@ -62,6 +62,7 @@ from murmura.protocols.collective.events import (
     RolledBack,
     RoundBegun,
     RoundMissed,
+    SamplesPrepared,
     StateAdopted,
     StateFailed,
     StateFetched,
@@ -269,7 +270,7 @@ class Collective:
 
     def _take(self, event: CollectiveEvent) -> Sequence[CollectiveEffect]:
         match event:
-            case Tick():
+            case Tick() | SamplesPrepared():
                 return ()
             case ContactsFound(now_s, peers):
                 found = {

@@ -37,6 +37,14 @@ class TimedStep(Trained):
 
 
 @dataclass(frozen=True, slots=True)
+class SamplesPrepared:
+    """These samples can be read at once, until others are prepared."""
+
+    now_s: float
+    positions: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class RoundBegun:
     """A fragment's outer gradient is in flight, unless it was not finite."""
 
@@ -189,6 +197,7 @@ CollectiveEvent: TypeAlias = (
     | ContactsFound
     | DrainWanted
     | Trained
+    | SamplesPrepared
     | RoundBegun
     | MeanArrived
     | RoundMissed
@@ -280,6 +289,13 @@ class AdoptState:
 
 
 @dataclass(frozen=True, slots=True)
+class PrepareSamples:
+    """Get these samples ready, in place of earlier ones. Answer: SamplesPrepared, if there are any."""
+
+    positions: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class DropMean:
     """Forget a mean that came too late."""
 
@@ -334,6 +350,7 @@ ANSWER_TO: Final[dict[type[Job], type[CollectiveEvent]]] = {
 
 CollectiveEffect: TypeAlias = (
     Job
+    | PrepareSamples
     | DropMean
     | CancelRound
     | AskStatus

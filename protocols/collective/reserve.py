@@ -8,7 +8,8 @@ While the run has more than `group_max` peers, these rules add to those of `Adap
     invited peer for each vacant seat, so its traffic does not grow with the run.
   - A peer without a seat has no contacts and fetches nothing. The announcement of a round invites it,
     and so does the final model. After a `Census` it then joins like any other peer.
-  - A peer without a seat never starts a round by itself, so it cannot fork the run. If all seat
+  - If the run stands still, the peers without a seat try to take it over, one after another. That
+    needs a seat holder that answers, so the reserve cannot fork the run by itself. If all seat
     holders are gone, the run waits for one to return.
 """
 
@@ -20,7 +21,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from murmura.protocols.collective.adaptive import AdaptiveCollective
-from murmura.protocols.collective.census import Census
+from murmura.protocols.collective.census import Census, polls_apart_s
 from murmura.protocols.collective.events import (
     BeginRound,
     CollectiveEffect,
@@ -36,6 +37,8 @@ from murmura.protocols.ids import PeerID
 _INVITED_S: Final = 60.0
 _INVITED_ROUNDS: Final = 3
 """An invitation lapses after both of these."""
+_TURN_S: Final = 120.0
+"""The head start that each peer of the reserve has over the next, in taking the run over."""
 
 
 class SampledCollective(AdaptiveCollective):
@@ -83,6 +86,25 @@ class SampledCollective(AdaptiveCollective):
         return self.ready and (self._is_over or self._is_in_plan)
 
     @property
+    def _still_at_s(self) -> float:
+        return super()._still_at_s + (polls_apart_s(len(self._everybody)) if self.in_reserve else 0)
+
+    @property
+    def _has_turn(self) -> bool:
+        """Whether the run has stood still for so long that this peer may try to take it over."""
+        if not self.stands_still:
+            return False
+        names = set(map(member_name, self._everybody)) - self._seats
+        earlier = sum(name < self._name for name in names)
+        return self._now_s >= self._still_at_s + earlier * _TURN_S
+
+    @property
+    def _takes_over(self) -> bool:
+        seats = self._seats
+        holders = (peer for peer in self.contacts if member_name(peer) in seats)
+        return self._has_turn and not self._census.holders.isdisjoint(holders)
+
+    @property
     def _may_start(self) -> bool:
         """A peer from the reserve needs a member's state, and never starts from the initial one."""
         has_state = self._kept or self._fragment.plan is not None
@@ -117,7 +139,10 @@ class SampledCollective(AdaptiveCollective):
             self._invite(now_s)
 
     def _polled(self, now_s: float, peer: PeerID, status: PeerStatus) -> None:
-        self._census.answered(peer, is_active=bool(status.step and status.fragments))
+        has_state = bool(status.fragments)
+        self._census.answered(peer, is_active=has_state and status.step > 0, has_state=has_state)
+        if has_state and self._has_turn:
+            self._invite(now_s)
         if any(fragment.version >= self.budget.steps for fragment in status.fragments):
             self._invite(now_s)
         if not (self.ready or self._kept):  # only shown: adopting a state replaces it
@@ -167,7 +192,8 @@ class SampledCollective(AdaptiveCollective):
         seats, known = self._seats, set(self.contacts)
         chosen = {peer for peer in peers if member_name(peer) in seats}
         if not self._has_seat:
-            chosen |= self._census.active.intersection(peers) | known.intersection(peers)
+            sources = self._census.active or self._census.holders
+            chosen |= sources.intersection(peers) | known.intersection(peers)
             return tuple(sorted(chosen))
         # Unreachable peers come last, and earlier contacts first: a member that has missed a round
         # then still hears the others.
@@ -178,10 +204,10 @@ class SampledCollective(AdaptiveCollective):
     # --- entering a round ---
 
     def _is_entry_due(self) -> bool:
-        if self.in_reserve:
-            return not self._is_asleep and bool(self._call())
+        if self.in_reserve and not self._takes_over:
+            return not (self._is_asleep or self.lacks_data) and bool(self._call())
         return super()._is_entry_due()
 
     def _begin(self, index: int) -> BeginRound:
         begun = super()._begin(index)
-        return replace(begun, alone=False) if self.in_reserve else begun
+        return replace(begun, alone=False) if self.in_reserve and not self._takes_over else begun

@@ -6,6 +6,7 @@ A size is the root mean square of a vector's elements.
 from __future__ import annotations
 
 import math
+import random
 import statistics
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -93,6 +94,16 @@ def shows_more_work(further: tuple[int, float], other: tuple[int, float]) -> boo
     """Tell whether a model's loss is as low as its lead demands. Each is a step and a loss."""
     doublings = math.log2(max(1.0, further[0] / max(1, other[0])))
     return further[1] < other[1] * (1 - _GAIN_PER_DOUBLING * doublings)
+
+
+def lead_positions(end: int, samples: int, rng: random.Random) -> list[int]:
+    """Return a position for each batch of a contest, spread over the last samples before `end`.
+
+    A false `end` cannot narrow their range, so a model must have learned that many samples.
+    """
+    start = max(0, end - samples)
+    shares = ((index + rng.random()) / CONTEST_BATCHES for index in range(CONTEST_BATCHES))
+    return [start + int(share * samples) for share in shares]
 
 
 _TESTED_SHARE: Final = 1 / 16

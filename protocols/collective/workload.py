@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import statistics
 from collections import deque
 from typing import Final
@@ -41,8 +42,12 @@ class Workload:
         """Give up the samples that are not trained yet."""
         self._assigned.clear()
 
-    def take(self, count: int) -> tuple[int, ...]:
+    def peek(self, count: int) -> tuple[int, ...]:
         """Return the positions of the next batch."""
+        return tuple(itertools.islice(itertools.chain(*self._assigned), count))
+
+    def take(self, count: int) -> tuple[int, ...]:
+        """Like `peek`, and count them as trained."""
         taken: list[int] = []
         while self._assigned and (missing := count - len(taken)):
             first = self._assigned.popleft()

@@ -103,7 +103,7 @@ class Fetcher:
             else:
                 self._tested.clear()
                 state = await self._download(wanted, is_new=is_new)
-                if not is_new and not await defence.admits(wanted, state.tensors):
+                if not is_new and not await defence.admits(wanted, state.tensors, state.history):
                     state = None
         except (FetchError, RemoteProtocolError) as error:
             log.warning("outer state not fetched: peer=%s reason=%s", peer, error)
@@ -129,7 +129,8 @@ class Fetcher:
             for fragment in range(len(self._specs))
         ]
         version = max(state.history.version for state in states)
-        if not await defence.prefers(wanted.contest, [each.tensors for each in states], version):
+        tensors = [each.tensors for each in states]
+        if not await defence.prefers(wanted.contest, tensors, version, states[0].history.plan):
             log.info(
                 "a member's model is not adopted, by its loss: peer=%s step=%d",
                 wanted.peer,

@@ -87,6 +87,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         for fragment in list(replica.maybe_submitted):
             _, self._rounds[fragment].proposal = replica.maybe_submitted.pop(fragment)
         self._has_data, self._finished = has_data, False
+        self._preparing = trio.CancelScope()
         self._found: tuple[PeerID, ...] = ()
         self.last_group: tuple[PeerID, ...] = ()
         self.payload_bytes = 0
@@ -95,6 +96,10 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
 
     def _perform(self, effect: events.CollectiveEffect) -> None:
         match effect:
+            case events.PrepareSamples():
+                self._preparing.cancel()
+                self._preparing = trio.CancelScope()
+                self._start(self._prepare, effect, self._preparing)
             case events.TrainStep():
                 self._start(self._train, effect)
             case events.BeginRound(fragment):
@@ -125,8 +130,13 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
 
     # --- 1. local steps ---
 
+    async def _prepare(self, wanted: events.PrepareSamples, scope: trio.CancelScope) -> None:
+        if wanted.positions and not scope.cancel_called:
+            with scope:
+                await self.workload.await_data(wanted)
+                self._driver.feed(events.SamplesPrepared(trio.current_time(), wanted.positions))
+
     async def _train(self, wanted: events.TrainStep) -> None:
-        await self.workload.await_data(wanted)
         started_s = trio.current_time()
         trained = await self._run_batch(functools.partial(self.workload.train, wanted))
         ended_s = trio.current_time()

@@ -35,7 +35,13 @@ from murmura.protocols.run.data import AnyTextSpec
 from murmura.protocols.run.model import ConvnetSpec, LayeredModelSpec, MlpSpec
 from murmura.protocols.run.quota import Quota
 from murmura.swarm.data.chat.render import UnsupportedError
-from murmura.swarm.data.corpus.samplers import ExampleSampler, WindowSampler
+from murmura.swarm.data.corpus.samplers import (
+    ExampleSampler,
+    Row,
+    WindowSampler,
+    collate,
+    count_targets,
+)
 from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.data.digits import read_digits
 from murmura.swarm.data.errors import DataError
@@ -326,6 +332,9 @@ class TextTask:
         """Return samples of the run's shuffled order. Not for the older data kinds."""
         assert isinstance(self._dataset, ExampleSampler | WindowSampler)
         return self._batch_of(self._dataset.batch_at(positions))
+
+    def batch_of_rows(self, rows: Sequence[Row]) -> Batch:
+        return self._batch_of(collate(rows, sum(map(count_targets, rows)) / len(rows)))
 
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:
         return sequence_losses(self._run, module, batch.x, batch.y).mean()

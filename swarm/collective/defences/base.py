@@ -11,12 +11,14 @@ from torch import Tensor
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective.claims import Claim
 from murmura.protocols.collective.events import BeginRound, Contest, FetchState
+from murmura.protocols.collective.plan import Plan
 from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.ids import PeerID
 from murmura.swarm.averaging.all_reduce import Averaged, Averager
 from murmura.swarm.averaging.commitments import Committer
 from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.collective.replica.history import History
 
 
 class MeanRejectedError(Exception):
@@ -81,14 +83,23 @@ class Defence:
     async def let_finish(self, fragment: int, votes_s: float) -> None:
         """Wait for a test that is in progress, and then for the votes for at most `votes_s`."""
 
-    async def admits(self, wanted: FetchState, state: Mapping[str, Tensor]) -> bool:
+    async def admits(
+        self, wanted: FetchState, state: Mapping[str, Tensor], history: History | None = None
+    ) -> bool:
         """Tell whether a fetched state may replace ours."""
         return True
 
     async def prefers(
-        self, contest: Contest, states: Sequence[Mapping[str, Tensor]], version: int
+        self,
+        contest: Contest,
+        states: Sequence[Mapping[str, Tensor]],
+        version: int,
+        plan: Plan | None = None,
     ) -> bool:
-        """Tell whether the fragments of a model that is clearly ahead, or behind, replace ours."""
+        """Tell whether the fragments of a model that is clearly ahead, or behind, replace ours.
+
+        Raises FetchError if the data to decide that is unavailable.
+        """
         return True
 
     def advanced(self) -> None:

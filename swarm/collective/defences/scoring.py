@@ -126,6 +126,11 @@ class Scorer:
         self, parameters: Mapping[int, Tensor], batches: int = CONTEST_BATCHES
     ) -> tuple[float, float]:
         """Return the loss of our outer parameters, and with these in place of their fragments."""
+        return self.losses_on(parameters, [self._new_batch() for _ in range(batches)])
+
+    def losses_on(
+        self, parameters: Mapping[int, Tensor], batches: Sequence[Batch]
+    ) -> tuple[float, float]:
         outer = self._outer
         candidate = spool.clone(outer.parameters, None)
         for fragment, values in parameters.items():
@@ -133,10 +138,9 @@ class Scorer:
                 outer.fragments.scatter(values[span], fragment, candidate, span)
                 spool.release(values[span])
         ours = theirs = 0.0
-        for _ in range(batches):
-            batch = self._new_batch()
-            ours += self._loss(outer.parameters, batch) / batches
-            theirs += self._loss(candidate, batch) / batches
+        for batch in batches:
+            ours += self._loss(outer.parameters, batch) / len(batches)
+            theirs += self._loss(candidate, batch) / len(batches)
         return ours, theirs
 
     def _stepped(self, fragment: int, update: Vector) -> Tensor:

@@ -7,6 +7,7 @@ The decisions are in `protocols.collective`: `scores`, `votes` and `trust`.
 
 from __future__ import annotations
 
+import functools
 import logging
 import math
 import random
@@ -20,6 +21,7 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.collective.events import BeginRound, Contest, FetchState
+from murmura.protocols.collective.plan import Plan
 from murmura.protocols.collective.scores import (
     OTHER_DATA,
     SAME_DATA,
@@ -44,13 +46,16 @@ from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
 from murmura.swarm.calls.endpoints import SHORT, Endpoint
 from murmura.swarm.collective.defences.base import Defence, MeanRejectedError, Submission
 from murmura.swarm.collective.defences.examination import Examination, Track
+from murmura.swarm.collective.defences.lead_sample import LeadSample
 from murmura.swarm.collective.defences.scoring import Scorer
 from murmura.swarm.collective.replica import OUTER
+from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import TextTask
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
+from murmura.swarm.state.chunks import FetchError
 
 log = logging.getLogger(__name__)
 
@@ -90,6 +95,10 @@ class Screening(Defence):
         if evaluator := replica.learner.evaluator:
             margin = SAME_DATA if self._same_data else OTHER_DATA
             self._scorer, self.computes_loss = Scorer(replica.outer, evaluator, margin, rng), True
+        self._lead: LeadSample | None = None
+        if context.feed is not None and isinstance(replica.learner, Learner):
+            assert isinstance(replica.learner.task, TextTask)
+            self._lead = LeadSample(context.run, context.feed, replica.learner.task, rng)
         # Another fragment's outer step would change the parameters during the preparation.
         self._prepares_tests = replica.keeps_buffers and len(replica.fragments) == 1
         self._tracks: dict[int, Track] = {}
@@ -181,16 +190,16 @@ class Screening(Defence):
             with trio.move_on_after(votes_s):
                 await ballot.closed.wait()
 
-    async def admits(self, wanted: FetchState, state: Mapping[str, Tensor]) -> bool:
+    async def admits(
+        self, wanted: FetchState, state: Mapping[str, Tensor], history: History | None = None
+    ) -> bool:
         """A state that only its donor has is tested."""
         if wanted.witnesses:
             return True
         fragment, scorer = wanted.fragment, self._scorer
         is_bad = await self._resources.codec.run_own(self._is_oversized, fragment, state)
         if not is_bad and scorer and self._same_data:
-            is_bad = await self._resources.compute.run_own(
-                scorer.is_worse, fragment, state["parameters"], STATE_MARGIN
-            )
+            is_bad = await self._is_worse(scorer, fragment, state["parameters"], history)
         elif not is_bad:  # a model of other data cannot be judged by our loss
             is_bad = self.trust.is_on_probation(wanted.peer)
         if is_bad:
@@ -198,8 +207,25 @@ class Screening(Defence):
             self._update_suspended()
         return not is_bad
 
+    async def _is_worse(
+        self, scorer: Scorer, fragment: int, parameters: Tensor, history: History | None
+    ) -> bool:
+        compute = self._resources.compute
+        is_worse: bool = await compute.run_own(scorer.is_worse, fragment, parameters, STATE_MARGIN)
+        if not (is_worse and self._lead and history and history.plan):
+            return is_worse
+        batches = await self._lead.batches(history.plan, history.version - self._replica.version)
+        if not batches:  # the shards that we have may be on another subject
+            return await compute.run_own(scorer.is_worse, fragment, parameters, OTHER_DATA)
+        losses = await compute.run_own(scorer.losses_on, {fragment: parameters}, batches)
+        return STATE_MARGIN.is_exceeded(*losses)
+
     async def prefers(
-        self, contest: Contest, states: Sequence[Mapping[str, Tensor]], version: int
+        self,
+        contest: Contest,
+        states: Sequence[Mapping[str, Tensor]],
+        version: int,
+        plan: Plan | None = None,
     ) -> bool:
         assert self._scorer is not None
         for fragment, state in enumerate(states):
@@ -208,11 +234,38 @@ class Screening(Defence):
         if contest == "behind" and not self._same_data:
             return True  # our loss favours our own model, and the run needs our data
         parameters = {fragment: state["parameters"] for fragment, state in enumerate(states)}
-        ours, theirs = await self._resources.compute.run_own(self._scorer.losses, parameters)
-        own_version = self._replica.version
+        shows_lead = functools.partial(self._shows_lead, self._scorer, contest, parameters, version)
         if contest == "behind":
-            return not shows_more_work((own_version, ours), (version, theirs))
-        return version > own_version and shows_more_work((version, theirs), (own_version, ours))
+            return not await shows_lead(self._replica.histories[0].plan)
+        return version > self._replica.version and await shows_lead(plan)
+
+    async def _shows_lead(
+        self,
+        scorer: Scorer,
+        contest: Contest,
+        parameters: Mapping[int, Tensor],
+        version: int,
+        plan: Plan | None,
+    ) -> bool:
+        """Tell whether the further of our model and another has the loss that its lead demands.
+
+        Args:
+          plan: that of the further one.
+        """
+        compute, own_version = self._resources.compute, self._replica.version
+
+        def is_shown(ours: float, theirs: float) -> bool:
+            if contest == "behind":
+                return shows_more_work((own_version, ours), (version, theirs))
+            return shows_more_work((version, theirs), (own_version, ours))
+
+        if is_shown(*await compute.run_own(scorer.losses, parameters)):
+            return True
+        if self._lead is None or plan is None:
+            return False
+        if not (batches := await self._lead.batches(plan, abs(version - own_version))):
+            raise FetchError("the shards to test it on are unavailable")
+        return is_shown(*await compute.run_own(scorer.losses_on, parameters, batches))
 
     def advanced(self) -> None:
         self.trust.advanced()

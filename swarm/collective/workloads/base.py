@@ -11,7 +11,12 @@ import trio
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective.claims import Claim
 from murmura.protocols.collective.collective import Collective
-from murmura.protocols.collective.events import BeginRound, CollectiveEvent, TrainStep
+from murmura.protocols.collective.events import (
+    BeginRound,
+    CollectiveEvent,
+    PrepareSamples,
+    TrainStep,
+)
 from murmura.protocols.collective.plan import report_of
 from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.core import Trained
@@ -58,8 +63,8 @@ class Workload(ABC):
     def accepted_samples(self, mean: Mean) -> dict[PeerID, float]:
         """Return the samples that each member of an applied round is credited with."""
 
-    async def await_data(self, wanted: TrainStep) -> None:  # noqa: B027 - optional
-        """Wait until `train` can read the step's samples."""
+    async def await_data(self, wanted: PrepareSamples) -> None:  # noqa: B027 - optional
+        """Wait until `train` can read these samples."""
 
     async def feasible(self, check: SpotCheck) -> SpotCheck:
         """Return the part of a spot check whose samples can be read."""

@@ -6,7 +6,7 @@ import functools
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 import trio
 
@@ -16,6 +16,7 @@ from murmura.protocols.collective.events import (
     BeginRound,
     CollectiveEvent,
     MeanApplied,
+    PrepareSamples,
     StateAdopted,
     TimedStep,
     TrainStep,
@@ -35,6 +36,8 @@ from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.sample import SECONDS_MAX as SAMPLE_SECONDS_MAX
 from murmura.swarm.mode import Progress, RunContext
 
+_STILL: Final = "the working members, which are offline or have stopped training"
+
 
 class PlannedWorkload(Workload):
     """Trains the samples that each round's plan assigns, and measures the speeds for the next."""
@@ -43,6 +46,7 @@ class PlannedWorkload(Workload):
     awaits_votes = drops_absent = True
 
     def __init__(self, context: RunContext, *arguments: Any) -> None:
+        self._is_streamed = context.feed is not None
         super().__init__(context, *arguments)
         self._prefetch = context.feed and Prefetch(context.feed, self.core, self._run)
         self._throughput = Throughput(self.core.budget.batch, self._run.training.evaluate_every)
@@ -52,7 +56,14 @@ class PlannedWorkload(Workload):
 
     def _new_core(self, me: PeerID, options: Mapping[str, Any]) -> SampledCollective:
         run, spec = self._run, self._replica.spec
-        return SampledCollective(me, spec, budget_of(run), first_step=run.first_step, **options)
+        return SampledCollective(
+            me,
+            spec,
+            budget_of(run),
+            first_step=run.first_step,
+            is_streamed=self._is_streamed,
+            **options,
+        )
 
     def annotate(self, progress: Progress) -> Progress:
         """Add the run's speed, the speedup and any standby to a progress report."""
@@ -62,6 +73,11 @@ class PlannedWorkload(Workload):
             steps_per_second=recent / core.budget.batch if recent else None,
             speedup=self._overall_speedup if core.finished else self._recent_speedup,
         )
+        if core.lacks_data:
+            return replace(progress, samples_per_second=None, waiting_for="the next shards")
+        if core.stands_still and (core.in_reserve or core.is_outside):
+            role = "standby" if core.in_reserve else progress.role
+            return replace(progress, role=role, samples_per_second=None, waiting_for=_STILL)
         if core.in_reserve:
             return replace(
                 progress,
@@ -142,7 +158,7 @@ class PlannedWorkload(Workload):
             self._throughput.advanced(event.now_s, done, len(plan.shares))
             self._was_shared |= self._is_shared
 
-    async def await_data(self, wanted: TrainStep) -> None:
+    async def await_data(self, wanted: PrepareSamples) -> None:
         if self._prefetch:
             await self._prefetch.before(wanted)
 

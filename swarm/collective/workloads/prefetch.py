@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from murmura.protocols.collective.events import TrainStep
+from murmura.protocols.collective.events import PrepareSamples
 from murmura.protocols.collective.reserve import SampledCollective
 from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.collective.upcoming import last_position, upcoming
@@ -30,10 +30,8 @@ class Prefetch:
             positions = upcoming(core.budget, plan, core.share, assigned, margin=self._margin)
         self._feed.expect(positions, end=last_position(core.budget, plan))
 
-    async def before(self, step: TrainStep) -> None:
-        assert step.work is not None
-        await self._feed.ready(step.work.positions)
-        self.follow()
+    async def before(self, step: PrepareSamples) -> None:
+        await self._feed.ready(step.positions)
 
     async def narrowed(self, check: SpotCheck) -> SpotCheck:
         """Keep only the pairs that need no download."""

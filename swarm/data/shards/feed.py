@@ -19,6 +19,7 @@ from murmura.swarm.data.shards.cache import CacheFullError
 from murmura.swarm.data.shards.lookahead import Download, downloads, expected_blocks
 from murmura.swarm.data.shards.opening import Opening
 from murmura.swarm.data.shards.order import Block
+from murmura.swarm.data.shards.packing import Tokens
 from murmura.swarm.data.shards.store import UnavailableError
 from murmura.swarm.data.shards.text import ShardedText
 
@@ -50,6 +51,12 @@ class Feed:
         self._served: Sequence[int] = ()
         """The positions that were last made ready, whose blocks are `_needed`."""
         self._changed = trio.Event()
+        self._lacking: frozenset[int] = frozenset()
+        """The shards that the latest wait began without."""
+        self._redirected = trio.Event()
+        """Set when those change, so that the pause after a failure delays no other shard."""
+        self._fetching = trio.Lock()
+        self._from_members: FromMembers | None = None
         self._problems: dict[str, str] = {}
         self._waited_s = 0.0
 
@@ -88,6 +95,11 @@ class Feed:
             return
         blocks = list(dict.fromkeys(text.order.locate(at)[0] for at in positions))
         self._awaited.append(blocks)
+        lacking = frozenset(b.shard for b in blocks if not (b in text or text.store.has(b.shard)))
+        if lacking != self._lacking:
+            self._lacking = lacking
+            self._redirected.set()
+            self._redirected = trio.Event()
         self._want()
         try:
             while not all(block in text for block in blocks):
@@ -113,6 +125,19 @@ class Feed:
             if len(found) == _SPOT_PAIRS_MAX:
                 break
         return tuple(found)
+
+    async def rows_near(self, position: int) -> Sequence[Tokens]:
+        """Return the rows of a position's block, or none if its shard cannot be fetched now."""
+        text = await self.opened()
+        block, _ = text.order.locate(position)
+        try:
+            if block in text:
+                return text.load(block)
+            await self._fetch(text, block.shard, {wanted.shard for wanted in self._wanted})
+            return await in_thread(text.tokenize, block)
+        except DataError as error:
+            log.info("rows not sampled: %s", error)
+            return ()
 
     # --- for the status ---
 
@@ -161,17 +186,18 @@ class Feed:
     async def run(self, opening: Opening, from_members: FromMembers) -> None:
         """Work until cancelled."""
         text, self._failure = opening.text, None
+        self._from_members = from_members
         text.store.is_stopped = False
         try:
             while opening.missing:
                 shard = opening.missing[0].shard
-                await self.retrying("shard", lambda: _fetch(text, shard, (), from_members))  # noqa: B023
+                await self.retrying("shard", lambda: self._fetch(text, shard, ()))  # noqa: B023
                 await self.retrying("tokens", lambda: in_thread(opening.advance))
             self._text = text
             self._notify()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._tokenize, text)
-                await self._download(text, from_members)
+                await self._download(text)
         finally:
             text.store.is_stopped = True
 
@@ -185,6 +211,7 @@ class Feed:
         """Repeat an attempt until it raises no DataError, which is a problem meanwhile."""
         pause_s = _RETRY_S
         while True:
+            redirected = self._redirected
             try:
                 result = await attempt()
             except DataError as error:
@@ -194,7 +221,8 @@ class Feed:
             else:
                 self._problems.pop(topic, None)
                 return result
-            await trio.sleep(pause_s)
+            with trio.move_on_after(pause_s):
+                await redirected.wait()
             pause_s = min(_RETRY_MAX_S, 1.5 * pause_s)
 
     @property
@@ -220,7 +248,7 @@ class Feed:
 
         await self._keep_working("tokens", load_next)
 
-    async def _download(self, text: ShardedText, from_members: FromMembers) -> None:
+    async def _download(self, text: ShardedText) -> None:
         postponed: frozenset[int] = frozenset()
 
         def is_due(download: Download) -> bool:
@@ -229,11 +257,13 @@ class Feed:
 
         async def fetch_next() -> bool:
             nonlocal postponed
+            if not (self._awaited or self._expected):
+                return False
             every = downloads(text.order, self._wanted, text.__contains__, end=self._end)
             if (download := next(filter(is_due, every), None)) is None:
                 return False
             try:
-                await _fetch(text, download.shard, download.keep, from_members)
+                await self._fetch(text, download.shard, download.keep)
             except CacheFullError:
                 if not download.is_early:
                     raise
@@ -241,6 +271,11 @@ class Feed:
             return True
 
         await self._keep_working("shard", fetch_next)
+
+    async def _fetch(self, text: ShardedText, shard: int, keep: Collection[int]) -> None:
+        assert self._from_members is not None
+        async with self._fetching:
+            await _fetch(text, shard, keep, self._from_members)
 
     async def _keep_working(self, topic: str, work: Callable[[], Awaitable[bool]]) -> None:
         """`work` chooses its task again on each attempt, and returns False if there is none."""

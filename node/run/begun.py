@@ -1,0 +1,82 @@
+"""Whether training has begun, so that a node without a model waits for one instead of starting again.
+
+Every node that knows it says so in the DHT, also while it is paused or only helps. Each phase of a
+run is separate. A false record delays new nodes only while no member with a model is online.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from murmura.protocols.ports import Directory
+from murmura.protocols.records import run_key
+from murmura.protocols.run import RunSpec
+from murmura.swarm.mode import Progress
+from murmura.swarm.presence import ANNOUNCED_S, LOOK_UP_EVERY_S
+
+_TOPIC: Final = "begun"
+_OBSERVE_S: Final = 0.5
+
+
+class Begun:
+    """What one node knows about the start of its run's phase. Two empty files keep it."""
+
+    def __init__(self, run: RunSpec, folder: Path, directory: Directory) -> None:
+        self._run = run
+        self._directory = directory
+        self._key = run_key(run.phase_id, _TOPIC)
+        self._known_file = folder / f"begun-{run.phase_id.short}"
+        self._present_file = folder / f"begun-here-{run.phase_id.short}"
+        self._is_known = self._known_file.exists()
+        self._was_present = self._present_file.exists()
+        """This node was in the run from its start."""
+
+    def without_us(self) -> bool:
+        """Tell whether others have begun training, so that this node needs their model.
+
+        The first members may start again: they may all have been killed before any checkpoint.
+        """
+        return self._is_known and not self._was_present
+
+    async def look(self) -> None:
+        """Ask the DHT, unless the answer is known."""
+        if not self._is_known and await self._directory.look_up(self._key):
+            self._is_known = True
+
+    def began_here(self) -> None:
+        if not self._was_present:
+            self._was_present = True
+            _mark(self._present_file)
+
+    async def run(self, progress: Callable[[], Progress]) -> None:
+        """Return once training has begun, and the DHT says so."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._keep_looking)
+            while not self._is_known:
+                self._observe(progress())
+                await trio.sleep(_OBSERVE_S)
+            nursery.cancel_scope.cancel()
+        _mark(self._known_file)
+        await self._directory.announce(self._key, b"1", ANNOUNCED_S)
+
+    async def _keep_looking(self) -> None:
+        while True:
+            await self.look()
+            await trio.sleep(LOOK_UP_EVERY_S)
+
+    def _observe(self, progress: Progress) -> None:
+        """A helper repeats the steps of its peers, which may belong to an earlier phase."""
+        if progress.in_run:
+            self.began_here()
+        if progress.in_run or self._run.amendment is None:
+            self._is_known = (progress.step or 0) > self._run.first_step
+
+
+def _mark(path: Path) -> None:
+    with suppress(OSError):  # after a restart, the members tell it again
+        path.touch()
