@@ -32,12 +32,14 @@ from murmura.moe.stored import HeldPart, Inventory, store_inventory
 from murmura.moe.table import call_figures, expert_rows, host_rows
 from murmura.moe.task import MoeTask
 from murmura.protocols.divergence import HALTED
+from murmura.protocols.founding import MODEL_HOLDER
 from murmura.protocols.frames import Limits, number_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.links import RELAYED_FACTOR
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.ports import DirectoryRecord
+from murmura.protocols.records import run_key
 from murmura.protocols.run import ByteTransformerSpec
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import Answer, Incoming, Refusal
@@ -53,7 +55,7 @@ from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.pace import Pace
 from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
-from murmura.swarm.presence import Presence
+from murmura.swarm.presence import LOOK_UP_EVERY_S, Presence
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.initial import InitialState, StartMisfitError
 from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
@@ -127,6 +129,7 @@ class MoeMode:
         self._evaluation: Evaluation | None = None
         self.steps_failed = 0
         """Times that a training step found too few experts; each was tried again."""
+        self._awaits_holder = False
         self._begun = False
 
     @property
@@ -158,6 +161,7 @@ class MoeMode:
         self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         founds = await self._context.founding()
+        await self._wait_for_a_member()
         await self._store_inventory(None)
         self._resources = resources
         self._device = await resources.compute.run_own(open_device, resources.compute.device)
@@ -196,6 +200,17 @@ class MoeMode:
                 await trio.sleep_forever()
             finally:
                 self._gossip = None
+
+    async def _wait_for_a_member(self) -> None:
+        """A node without checkpoints would otherwise create the experts of a begun run again."""
+        context = self._context
+        if not context.has_begun() or self._peer is not None or await context.checkpoints.scan():
+            return
+        key = run_key(self._run.run_id, MODE)
+        while all(record.peer == context.me for record in await context.directory.look_up(key)):
+            self._awaits_holder = True
+            await trio.sleep(LOOK_UP_EVERY_S)
+        self._awaits_holder = False
 
     async def _initial_expert(self, uid: ExpertUID) -> Mapping[str, Tensor] | None:
         if self._initial is None or self._placing is None:
@@ -496,6 +511,8 @@ class MoeMode:
         )
 
     def _waiting_for(self) -> str | None:
+        if self._awaits_holder or (self._gossip is not None and self._gossip.core.awaits_holder):
+            return MODEL_HOLDER
         if self._gossip is not None:
             if self._gossip.divergence.halted:
                 return HALTED

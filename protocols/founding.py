@@ -13,8 +13,15 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Collection, Mapping
+from typing import Final
 
 from murmura.protocols.ids import PeerID
+
+MODEL_HOLDER: Final = (
+    "a member that has the model: training has begun, and all who trained are offline or paused"
+    " (if their work is lost for good, `murmura run --new-swarm` starts again)"
+)
+"""What a node waits for instead of starting a run for the second time."""
 
 
 class Founding(enum.Enum):

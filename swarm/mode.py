@@ -156,6 +156,8 @@ class RunContext:
     """Waits until a stage's pretrained weights are on disk; None if all are."""
     ended: Callable[[], Awaitable[None]] = trio.sleep_forever
     """Waits until the run is reported finished, so that a node without data can fetch the model."""
+    has_begun: Callable[[], bool] = lambda: False
+    """Whether others have begun training. A node without a model must then wait for theirs."""
     feed: Feed | None = None
     """Supplies the rows of a sharded corpus to a node that trains."""
     name: str = ""

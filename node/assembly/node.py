@@ -24,6 +24,7 @@ from murmura.node.lifecycle.overtime import Overtime
 from murmura.node.lifecycle.pausing import PausingService
 from murmura.node.lifecycle.state import NodeLifecycle
 from murmura.node.p2pd.relay import Relay
+from murmura.node.run.begun import Begun
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.membership import Membership
 from murmura.node.security.allowlist import Allowlist
@@ -135,6 +136,8 @@ class Node:
     """The ledger's table as of the last second, so that answering a request is cheap."""
     http: ReportsStatus | None = None
     """Serves metrics, health checks and the status page, if enabled."""
+    begun: Begun | None = None
+    """None until the run is known."""
     new_epoch: bool = False
     """The operator allows resuming without a quorum, for this start only."""
     fatal: NodeError | None = None

@@ -11,6 +11,7 @@ from murmura.node.assembly.duties import Duties
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.training import evidence_of
 from murmura.node.host.files import leave_deleted_folder
+from murmura.node.run.begun import Begun
 from murmura.node.services import Service
 
 BuildServices: TypeAlias = Callable[[Node], Iterable[Service]]
@@ -31,6 +32,12 @@ class TrainingStarter:
         task_status.started()
         node = self._node
         await node.run_known.wait()
+        if node.begun is None:
+            # A script brings its own model, and may keep no state directory.
+            may_restart = node.config.new_swarm or node.pausing.embedded
+            folder = node.membership.folder
+            node.begun = Begun(node.run, folder, node.directory, may_restart=may_restart)
+            self._nursery.start_soon(node.begun.run, node.progress)
         if node.run.security.verify and node.evidence is None:
             node.evidence = evidence_of(node)
             self._nursery.start_soon(node.services.keep_running, node.evidence)

@@ -147,6 +147,7 @@ def context_of(node: Node, run: RunSpec | None = None) -> RunContext:
         run_key=node.membership.run_key,
         options=_options(node),
         founding=lambda: _founding(node),
+        has_begun=lambda: node.begun is not None and node.begun.without_us(),
         folder=node.membership.folder,
         lifecycle=node.lifecycle,
         refuses_work=node.refuses_work,
@@ -171,6 +172,15 @@ def _options(node: Node) -> NodeOptions:
 
 
 async def _founding(node: Node) -> bool:
+    is_chosen = await _is_chosen_to_begin(node)
+    if node.begun is None:
+        return is_chosen
+    if await node.host.peers():
+        await node.begun.look()
+    return is_chosen and node.begun.begin_here()
+
+
+async def _is_chosen_to_begin(node: Node) -> bool:
     if node.run.phase_id != node.run.run_id:
         return await begins_phase(node)
     await node.founding_known.wait()

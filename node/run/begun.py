@@ -26,8 +26,11 @@ _OBSERVE_S: Final = 0.5
 class Begun:
     """What one node knows about the start of its run's phase. Two empty files keep it."""
 
-    def __init__(self, run: RunSpec, folder: Path, directory: Directory) -> None:
+    def __init__(
+        self, run: RunSpec, folder: Path, directory: Directory, *, may_restart: bool = False
+    ) -> None:
         self._run = run
+        self._may_restart = may_restart
         self._directory = directory
         self._key = run_key(run.phase_id, _TOPIC)
         self._known_file = folder / f"begun-{run.phase_id.short}"
@@ -41,26 +44,30 @@ class Begun:
 
         The first members may start again: they may all have been killed before any checkpoint.
         """
-        return self._is_known and not self._was_present
+        return self._is_known and not (self._was_present or self._may_restart)
 
     async def look(self) -> None:
         """Ask the DHT, unless the answer is known."""
         if not self._is_known and await self._directory.look_up(self._key):
             self._is_known = True
 
-    def began_here(self) -> None:
+    def begin_here(self) -> bool:
+        """Record that this node takes part from the start. Return False if it is too late."""
+        if self.without_us():
+            return False
         if not self._was_present:
             self._was_present = True
             _mark(self._present_file)
+        return True
 
     async def run(self, progress: Callable[[], Progress]) -> None:
         """Return once training has begun, and the DHT says so."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_looking)
-            while not self._is_known:
-                self._observe(progress())
+            while not (self._is_known or self._shows_training(progress())):  # noqa: ASYNC110
                 await trio.sleep(_OBSERVE_S)
             nursery.cancel_scope.cancel()
+        self._is_known = True
         _mark(self._known_file)
         await self._directory.announce(self._key, b"1", ANNOUNCED_S)
 
@@ -69,12 +76,12 @@ class Begun:
             await self.look()
             await trio.sleep(LOOK_UP_EVERY_S)
 
-    def _observe(self, progress: Progress) -> None:
-        """A helper repeats the steps of its peers, which may belong to an earlier phase."""
+    def _shows_training(self, progress: Progress) -> bool:
         if progress.in_run:
-            self.began_here()
-        if progress.in_run or self._run.amendment is None:
-            self._is_known = (progress.step or 0) > self._run.first_step
+            self.begin_here()
+        elif self._run.amendment is not None:
+            return False  # a helper repeats its peers' steps, which may be of an earlier phase
+        return (progress.step or 0) > self._run.first_step
 
 
 def _mark(path: Path) -> None:

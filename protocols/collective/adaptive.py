@@ -141,8 +141,11 @@ class AdaptiveCollective(Collective):
     @property
     def status(self) -> PeerStatus:
         """A peer that only follows the run reports step 0, so that its old state outvotes nobody."""
-        follows = self.is_outside or (self.lacks_data and not self.workload.samples)
-        return replace(super().status, step=0) if follows else super().status
+        return replace(super().status, step=0) if self._only_follows else super().status
+
+    @property
+    def _only_follows(self) -> bool:
+        return self.is_outside or (self.lacks_data and not self.workload.samples)
 
     @property
     def lacks_data(self) -> bool:
@@ -369,6 +372,8 @@ class AdaptiveCollective(Collective):
             return True
         if self.lacks_data and status.step and ours.version < theirs.version < self._next_look:
             return True
+        if self._only_follows and not status.step and theirs.lines[0] == ours.lineage_hash:
+            return True
         if theirs.version < ours.version and (not status.step or theirs.lines[0] in ours.hashes):
             return True
         return self._is_alongside(status)
@@ -382,6 +387,7 @@ class AdaptiveCollective(Collective):
         ours, (theirs,) = self._fragment, status.fragments
         in_majority = 2 * len(ours.group) > len(self.contacts) + 1 and self.share is not None
         is_running = not (self.missed_in_row or self._is_over or self.divergence.halted)
+        is_running = is_running and not self.lacks_data
         return in_majority and is_running and theirs.version <= self.plan.version
 
     def _mean_arrived(self, event: MeanArrived) -> Sequence[CollectiveEffect]:
@@ -480,9 +486,13 @@ class AdaptiveCollective(Collective):
             self._heard[peer] = RoundBegins(index, version, self._fragment.lineage_hash)
 
     def _next_due(self, index: int, after: int) -> int:
-        """In place of a last round that we cannot train comes an earlier one, which plans it again."""
+        """A round that we cannot train ends at the step that it has reached, if that matters.
+
+        It does in the last one, which is then planned again, and if nobody else trains the rest.
+        """
         version, fragment = self.plan.version, self._fragment
-        if version >= self.budget.steps and (self.is_outside or self.lacks_data):
+        ends_run = version >= self.budget.steps and (self.is_outside or self.lacks_data)
+        if ends_run or (self.lacks_data and not self.gathering.peers):
             version = max(self.step, fragment.version + 1)
         return max(version, fragment.round_version + 1)
 

@@ -7,15 +7,18 @@ because a lineage forks only where its group changes. It follows the first fragm
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Final
 
 from murmura.protocols.collective.messages import LineageHash
-from murmura.protocols.collective.plan import Name
+from murmura.protocols.collective.plan import Name, member_name
+from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import Natural, Size
 
 KEPT_MAX: Final = 512
 """Periods, and members. Together they fit in the header of one answer."""
+_ANYBODY: Final = member_name(PeerID(b"anybody"))
+"""Listed as a member of an open lineage. In this form, earlier releases pass it on too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +57,14 @@ class Ancestry:
         """Return the version of a member's last round; None if it has been in none."""
         return next((member.until for member in self.members if member.name == name), None)
 
+    def knows(self, name: bytes) -> bool:
+        """Tell whether a peer's further model is worth a test."""
+        return any(member.name in (name, _ANYBODY) for member in self.members)
+
+    def opened(self) -> Ancestry:
+        """Return the ancestry of a lineage that began apart from the run, and so knows none of it."""
+        return replace(self, members=_listed({_ANYBODY: 0} | self._by_name()))
+
     def after(
         self, version: int, lineage_hash: bytes, group: Collection[bytes], *, is_new_group: bool
     ) -> Ancestry:
@@ -84,6 +95,7 @@ class Ancestry:
         Our members stay known, so that no holder can erase them.
         """
         members = {name: min(until, parted_at) for name, until in self._by_name().items()}
+        members.pop(_ANYBODY, None)
         members |= {name: min(until, version) for name, until in other._by_name().items()}
         periods = tuple(period for period in other.periods if period.since <= version)
         return Ancestry(version, periods, _listed(members))

@@ -115,6 +115,7 @@ CALLED_MAX: Final = 64
 _LOOK_S: Final = 5.0
 """The minimum interval between DHT lookups that non-members can cause."""
 _DRAIN_S: Final = 10.0
+_HOLDER_POLL_S: Final = 10.0
 _LOST_MAX_S: Final = 30.0
 """The longest that training waits for status answers, so that no member can stall it."""
 
@@ -128,6 +129,7 @@ class Collective:
       verified: adopting an outer state discards the local steps, which were tied to the old one.
       halts: see `Divergence`.
       has_data: without data a peer never trains, and is ready only with the run's final state.
+      has_begun: tells whether others have trained, so that we must not start without them.
       is_known: see `PeerProgress`.
       is_member: see `Rivals`. None if the shell cannot test a state, so that the head count decides.
       step: the local steps that the initial state includes.
@@ -146,6 +148,7 @@ class Collective:
         verified: bool = False,
         halts: bool = False,
         has_data: bool = True,
+        has_begun: Callable[[], bool] = lambda: False,
         is_known: Callable[[PeerID], bool] = lambda peer: True,
         is_member: Callable[[PeerID], bool] | None = None,
         step: int = 0,
@@ -158,6 +161,11 @@ class Collective:
         self._kept = kept
         self._founds = founds and has_data
         self._has_data = has_data
+        self._has_begun = has_begun
+        self.awaits_holder = False
+        """Training has begun, and no member with a state answers."""
+        self.started_alone = False
+        """Our lineage exists only because we found nobody, so the real one may be elsewhere."""
         self._verified = verified
         self.step = step
         self.fragments = list(fragments or (Fragment() for _ in range(schedule.fragments)))
@@ -491,6 +499,7 @@ class Collective:
         fragment = self.fragments[index]
         fragment.adopt(taken.version, taken.hashes, counted=counted)
         self.divergence.retry()
+        self.started_alone = False
         self.rejected_in_row = 0
         if self._verified:
             fragment.trained = 0
@@ -543,9 +552,8 @@ class Collective:
             self._left = True
             return [Left()]
         if not self.ready and self.progress.settled:
-            self.ready = self._may_start or self._has_final_state
-            if not self.ready:
-                self.progress.retry(now_s)
+            self._start_or_wait(now_s)
+        self.awaits_holder &= not self.progress.has_company
         if self._job is not None:
             return []
         if self.ready and not self._is_leaving:
@@ -556,6 +564,18 @@ class Collective:
             self._stopping.is_over = True
             return [Stopped()]
         return [job] if job is not None else []
+
+    def _start_or_wait(self, now_s: float) -> None:
+        has_work = any(fragment.version or fragment.trained for fragment in self.fragments)
+        is_alone = not (has_work or self.progress.has_company)
+        self.awaits_holder = is_alone and self._has_begun()
+        if self.awaits_holder:
+            self.progress.retry(now_s, _HOLDER_POLL_S)
+        elif self._may_start or self._has_final_state:
+            self.ready = True
+            self.started_alone = is_alone
+        else:
+            self.progress.retry(now_s)
 
     @property
     def _may_start(self) -> bool:

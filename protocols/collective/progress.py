@@ -40,7 +40,7 @@ KNOWN_MIN: Final = 3
 WITNESSES_MAX: Final = 2
 """Further members that confirm a fetched state. Each must take a snapshot to do so."""
 CONTACTS_WAIT_S: Final = 15.0
-"""A joining peer that finds no member for this long starts alone."""
+"""A joining peer that finds no member for this long starts alone, unless training has begun."""
 ANSWERS_WAIT_S: Final = 10.0
 DOUBT_S: Final = 1.0
 """The delay from a missed round to a poll, because the others may still be in that round."""
@@ -130,6 +130,8 @@ class PeerProgress:
         """By fragment: the newest round in flight among members with our state, in the last poll."""
         self.has_rounds = False
         """The last poll found such a round."""
+        self.has_company = False
+        """The last poll found a member with a state."""
         self._polls = 0
         self._resume_polls = 0
         """The polls left in which a resuming peer waits for starting members."""
@@ -157,16 +159,16 @@ class PeerProgress:
         self._state = "alone"
         self.wake_at_s = now_s + CONTACTS_WAIT_S
 
-    def retry(self, now_s: float) -> None:
+    def retry(self, now_s: float, delay_s: float = DOUBT_S) -> None:
         """Ask again soon, as a peer without a state worth keeping."""
         self._counts = False
-        self.doubt(now_s)
+        self.doubt(now_s, delay_s)
 
-    def doubt(self, now_s: float) -> None:
+    def doubt(self, now_s: float, delay_s: float = DOUBT_S) -> None:
         """Schedule a poll, because the others may have moved on."""
         if self._state == "idle":
             self._state = "waiting"
-            self.wake_at_s = now_s + DOUBT_S
+            self.wake_at_s = now_s + delay_s
 
     def claimed(self, now_s: float, peer: PeerID) -> None:
         """Poll a peer that says it is clearly further, if its state could be adopted."""
@@ -309,7 +311,7 @@ class PeerProgress:
     def _question(self, now_s: float, contacts: Sequence[PeerID]) -> list[CollectiveEffect]:
         claimants = sorted(self.rivals.claimants) if self.rivals else []
         if not (contacts or claimants):
-            self.has_rounds = False
+            self.has_rounds = self.has_company = False
             self._forget_step_if_behind()
             self._rest(now_s)
             return []
@@ -356,6 +358,7 @@ class PeerProgress:
                 verdict = replace(verdict, donors=tuple(donors))
                 self._wanted[index] = _Wanted(verdict, donors, own.lines[0], step)
         self.has_rounds = bool(self.rounds)
+        self.has_company = bool(said)
         self._follow_step({p: s for p, s in said.items() if p in self._voters}, mine)
         self._state = "fetching"
         self.wake_at_s = math.inf  # the shell's deadline bounds a fetch

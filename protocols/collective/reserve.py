@@ -45,7 +45,7 @@ class SampledCollective(AdaptiveCollective):
     def __init__(self, *args: Any, **options: Any) -> None:
         self._everybody: tuple[PeerID, ...] = ()
         self._failed_s: dict[PeerID, float] = {}
-        """When peers last failed to answer. The DHT lists a dead peer for minutes."""
+        """When peers last failed to answer, or declined a seat. The DHT lists a dead peer for minutes."""
         self._is_asleep = self._has_slept = False
         super().__init__(*args, **options)
         self._census = Census(self._rng)
@@ -127,10 +127,18 @@ class SampledCollective(AdaptiveCollective):
                 self._failed_s.pop(peer, None)
                 if self._is_asleep:
                     self._polled(now_s, peer, status)
+                elif self._declines(peer, status):
+                    self._failed_s[peer] = now_s
+                    self._contacts_for = None
             case StatusFailed(now_s, peer):
                 self._failed_s[peer], self._contacts_for = now_s, None
                 self._census.answered(peer, is_active=False)
         return super()._take(event)
+
+    def _declines(self, peer: PeerID, status: PeerStatus) -> bool:
+        """Tell whether an invited peer follows the run without asking for work: it lacks the data."""
+        follows = bool(status.fragments) and not status.step and peer not in self._joining
+        return self._data.is_streamed and follows and not self._only_follows
 
     def _became_crowded(self, now_s: float) -> None:
         """A peer that was already joining carries on. One that has just started goes to sleep."""
@@ -153,6 +161,8 @@ class SampledCollective(AdaptiveCollective):
             self._invite(now_s)
             if self._is_asleep:
                 return ()
+            if self._has_seat and self._only_follows and not self._members():
+                self.contacts = tuple(sorted({*self.contacts, peer}))  # it may have taken over
         return super()._called(now_s, peer, call)
 
     def _invite(self, now_s: float) -> None:

@@ -27,7 +27,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias, assert_never
 
 from murmura.protocols.core import (
@@ -102,6 +102,7 @@ class Gossip:
       halts: see `Divergence`.
       has_data: without data a peer never trains, and looks for a final model until it has one.
       waits: the first batch strictly requires `neighbours_to_start`.
+      has_begun: tells whether others have trained, so that we must not start without them.
     """
 
     def __init__(
@@ -121,6 +122,7 @@ class Gossip:
         halts: bool = False,
         has_data: bool = True,
         waits: bool = False,
+        has_begun: Callable[[], bool] = lambda: False,
     ) -> None:
         self._own = own
         self._spec = spec
@@ -129,6 +131,9 @@ class Gossip:
         self._rng = rng
         self._steps = steps
         self._waits = waits
+        self._has_begun = has_begun
+        self.awaits_holder = False
+        """Training has begun, and no neighbour has a model."""
         self._trained_min = 0 if has_data else steps or 0
         self._has_model = (founds or (trained > 0 and not joins)) and trained >= self._trained_min
         self.neighbourhood = Neighbourhood(
@@ -305,14 +310,16 @@ class Gossip:
         if joiner is None or not joiner.done:
             return []
         self._joiner = None
+        self.awaits_holder = not (self._has_model or joiner.has_company) and self._has_begun()
         if joiner.adopted is not None:
             _, offer = joiner.adopted
             self._new_epoch()
             self._averages = offer.averages
             self._trained = max(self._trained, joiner.trained)
             self._since_snapshot = int(self.finished)
-        elif self._trained < self._trained_min:
+        elif self._trained < self._trained_min or self.awaits_holder:
             self._joiner = self._new_joiner(now_s, insist=False)
+        self._has_model = self._joiner is None
         return self._next_job(now_s)
 
     def _new_epoch(self) -> None:

@@ -80,6 +80,8 @@ class Joiner:
         self._rounds = 0
         self.done = False
         self.independent = False
+        self.has_company = False
+        """A neighbour has a model, though it may be too young or too different to adopt."""
         self.adopted: tuple[PeerID, ModelOffer] | None = None
         """The source and offer of the adopted model."""
         self.wake_at_s = now_s + CONTACTS_WAIT_S
@@ -123,6 +125,7 @@ class Joiner:
         """Adopt a neighbour's model, unless it is worse than an untrained one."""
         if self.done or self._fetching != event.peer:
             return [DropModel(event.handle)]
+        self.has_company = True
         if not event.finite or not event.loss <= event.own_loss:
             return [
                 DropModel(event.handle),
@@ -170,6 +173,7 @@ class Joiner:
             self.wake_at_s = math.inf  # the shell's deadline bounds it
             return [FetchModel(self._fetching, self._offers[self._fetching])]
         if self._offers:  # they respond, but are as untrained as we are
+            self.has_company |= any(offer.root for offer in self._offers.values())
             self.alone()
             return []
         return self._ask(now_s, neighbours)

@@ -98,7 +98,7 @@ def open_peer(
     resources.caller.on_unreachable = averager.lost
 
     def is_member(peer: PeerID) -> bool:
-        return replica.ancestry.until(member_name(peer)) is not None
+        return replica.ancestry.knows(member_name(peer))
 
     options = {
         "rng": core_rng,
@@ -107,6 +107,7 @@ def open_peer(
         "verified": not replica.inner.keeps_progress,
         "halts": replica.learner.halts,
         "has_data": has_data,
+        "has_begun": context.has_begun,
         "is_known": defence.is_used,
         "is_member": is_member if defence.computes_loss else None,
         "step": replica.step,

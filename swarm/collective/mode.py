@@ -22,6 +22,7 @@ from murmura.protocols.collective.messages import (
 )
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.founding import MODEL_HOLDER
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.shown import counted
@@ -57,7 +58,8 @@ _CROWDED: Final = (
 )
 _SPLIT: Final = (
     "the run is split: this node does not average with {members} at step {step:,}, because the side"
-    " that is behind cannot verify the other's lead; they merge when it has caught up"
+    " that is behind cannot verify the other's lead; they merge when it has caught up, or when its"
+    " members join again without their checkpoints (see `murmura help troubleshooting`)"
 )
 _COMPLETE: Final = "nothing: all steps are trained; `murmura export PATH` writes the model"
 
@@ -270,7 +272,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         progress = dataclasses.replace(
             progress,
             in_run=progress.in_run and peer.core.ready,
-            resting=peer.core.waits_for_peers > 0,
+            resting=peer.core.waits_for_peers > 0 and not peer.core.awaits_holder,
             problems=(*progress.problems, *self._round_problems()),
             samples_trained=self._pace.samples_trained,
             warnings=(*progress.warnings, *self._warnings(peer)),
@@ -301,6 +303,8 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         core = self._peer.core
         if core.finished:
             return _COMPLETE if self._peer.finished else "the final evaluation and checkpoint"
+        if core.awaits_holder:
+            return MODEL_HOLDER
         if core.starting:
             return "the current model from another member"
         if core.waits_for_peers:

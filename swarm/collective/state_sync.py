@@ -128,6 +128,8 @@ class StateSync:
 
     def observe(self, event: CollectiveEvent) -> None:
         """Called after the core has handled an event."""
+        if self._core.started_alone and not self._replica.ancestry.members:
+            self._replica.ancestry = self._replica.ancestry.opened()
         if isinstance(event, StateAdopted) and self._parted_at is not None:
             step = self._replica.histories[0].version
             self._context.contributions.switch_lineage(parted_at=self._parted_at, step=step)

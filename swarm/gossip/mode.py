@@ -14,6 +14,7 @@ import torch
 import trio
 from torch import Tensor
 
+from murmura.protocols.founding import MODEL_HOLDER
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.shown import counted
 from murmura.swarm.export.stored_model import StoredModel
@@ -125,6 +126,8 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             return None
         if self._peer.core.finished:
             return _COMPLETE
+        if self._peer.core.awaits_holder:
+            return MODEL_HOLDER
         if self._peer.core.starting:
             return "a neighbour's model to start from"
         if missing := self._peer.core.waits_for_peers:
@@ -135,7 +138,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         progress, peer = super().progress(), self._peer
         if peer is None:
             return progress
-        is_waiting = peer.core.waits_for_peers > 0
+        is_waiting = peer.core.waits_for_peers > 0 and not peer.core.awaits_holder
         warnings = (*progress.warnings, *peer.warnings)
         return dataclasses.replace(progress, resting=is_waiting, warnings=warnings)
 

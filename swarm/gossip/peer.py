@@ -156,11 +156,12 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             steps=run.training.steps,
             founds=founds,
             trained=models.learner.trained,
-            joins=joins,
+            joins=joins or (context.has_begun() and models.learner.trained == run.first_step),
             averages=averages,
             halts=models.learner.halts,
             has_data=has_data,
             waits=run.has_own_data,
+            has_begun=context.has_begun,
         )
         self.divergence = self.core.divergence
         self._handles = itertools.count(1)

@@ -244,7 +244,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
                 self._score.wanted &= self._has_data
                 nursery.start_soon(self._score.run, self._score_answers)
                 task_status.started()
-                while not self._step:  # the first one waits for members
+                while not (self._step or self._context.has_begun()):  # members may still gather
                     self._presence.look_now()
                     await trio.sleep(_LOOK_S)
                 await trio.sleep_forever()

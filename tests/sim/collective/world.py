@@ -24,10 +24,12 @@ from murmura.protocols.collective.events import (
     MeanArrived,
     MeanRejected,
     OuterTaken,
+    PrepareSamples,
     RollBack,
     RolledBack,
     RoundBegun,
     RoundMissed,
+    SamplesPrepared,
     StateAdopted,
     StateFailed,
     StateFetched,
@@ -104,6 +106,9 @@ class Node:
     """The share of the pairs of a spot check that its updates win; 0.5 if it does not train."""
     computes_loss: bool = True
     pairs_tested: int = 0
+    lacks: range = range(0)
+    """The positions whose shards it cannot get."""
+    preparing: tuple[int, ...] = ()
 
 
 @dataclass(slots=True)
@@ -131,6 +136,8 @@ class World:
         self.misses_the_end = False
         """And whether their steps count in it all the same."""
         self.apart: Callable[[PeerID, PeerID], bool] = lambda one, other: False
+        self.is_streamed = False
+        self.has_begun = False
         self.gather_s = GATHER_S
         self.lone_timeouts = 0
         """Rounds in which one peer waited all that time in vain."""
@@ -146,7 +153,8 @@ class World:
         core = (SampledCollective if self.budget else Collective)(
             who, self.spec, self.budget or self.schedule,
             rng=random.Random(self._rng.random()), founds=founds, kept=fragments is not None,
-            step=step, fragments=fragments, halts=True,
+            step=step, fragments=fragments, halts=True, has_begun=lambda: self.has_begun,
+            **({"is_streamed": True} if self.is_streamed else {}),
         )  # fmt: skip
         node = Node(core, step_s, exchange_s, work or [Counter() for _ in core.fragments])
         self.nodes[who] = node
@@ -202,7 +210,11 @@ class World:
 
     def _do(self, who: PeerID, node: Node, effect: CollectiveEffect) -> None:
         match effect:
+            case PrepareSamples(positions):
+                node.preparing = positions
+                self.later(0.0, lambda: self._prepare(who, positions))
             case TrainStep(_, work) if work:
+                assert not self.is_streamed or work.positions == node.preparing
                 node.positions += work.positions
                 count = len(work.positions)
                 took_s = node.step_s * count / self.budget.batch
@@ -262,6 +274,15 @@ class World:
                 self.tell_contacts()
             case LookForContacts():
                 self.later(LINK_S, self.tell_contacts)
+
+    def _prepare(self, who: PeerID, positions: tuple[int, ...]) -> None:
+        node = self.nodes[who]
+        if not positions or positions != node.preparing:
+            return
+        if any(position in node.lacks for position in positions):
+            self.later(2.0, lambda: self._prepare(who, positions))
+        else:
+            self.feed(who, SamplesPrepared(self.now_s, positions))
 
     def _check(self, node: Node, check: SpotCheck) -> tuple[tuple[bool, ...], float]:
         """Return a spot check's outcomes and its time. A forward pass costs a third of a step."""

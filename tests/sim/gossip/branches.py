@@ -22,7 +22,7 @@ _EXCUSED: Final = {
     "pushes.Pushes.failed: if peer is None: yes": _SHELL,
     "pushes.Pushes._end: if peer is not None: no": _SHELL,
     "gossip.Gossip._drain: if self._leave_by_s is not None: yes": "a simulated peer is told to leave once",
-    "gossip.Gossip._started: if self._trained < self._trained_min: yes":
+    "gossip.Gossip._started: if self._trained < self._trained_min or self.awaits_holder: yes":
         "simulated peers have data; tests/node/test_late_member.py has one without",
     "gossip.Gossip._leave: if self._left: yes": "a guard: whoever has left takes no event that comes here",
     "joining.Joiner.fetched: if self.done or self._fetching != event.peer: yes":
