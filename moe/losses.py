@@ -14,6 +14,7 @@ from murmura.protocols.shown import counted
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import CheckpointStore
 from murmura.swarm.state.abandoned import Abandoned
+from murmura.swarm.state.checkpoint import folder_name
 from murmura.swarm.state.part import Part
 
 log = logging.getLogger(__name__)
@@ -28,7 +29,8 @@ class Losses:
         self._generations: dict[ExpertUID, int] = {}
         """The generation of each expert's last saved state."""
         self._steps: dict[ExpertUID, int] = {}
-        self._unsaved: set[ExpertUID] = set()
+        self._unsaved: set[str] = set()
+        """The directory names of the parts whose first write failed."""
         self._first: Abandoned | None = None
         self._first_s = 0.0
         self._lock = trio.Lock()
@@ -48,7 +50,7 @@ class Losses:
             item = await self._checkpoints.abandon(named, thread, steps=self._first.steps)
             self._steps[uid] = steps
             if item.checkpoint is None:
-                self._unsaved.add(uid)
+                self._unsaved.add(folder_name(part.name))
             else:
                 self._first = item
         log.warning(
@@ -62,12 +64,10 @@ class Losses:
     def warnings(self) -> tuple[str, ...]:
         if self._first is None or not self._steps:
             return ()
-        where = self._first.checkpoint
+        where = self._first.as_in(self._checkpoints.abandoned).checkpoint
         kept = f"the lost state is in {where}" if where else "no checkpoint could be written"
-        if where and self._unsaved:
-            kept += (
-                f", except for {counted(len(self._unsaved), 'expert')} that could not be written"
-            )
+        if where and (unsaved := sum(not (where / name).exists() for name in self._unsaved)):
+            kept += f", except for {counted(unsaved, 'expert')} that could not be written"
         return (
             f"{counted(len(self._steps), 'expert')} lost up to {max(self._steps.values()):,} steps of"
             f" training, because other hosts continued from older snapshots; {kept}",

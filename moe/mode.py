@@ -337,15 +337,12 @@ class MoeMode:
 
     async def _open_task(self, peer: ExpertPeer) -> MoeTask:
         """Without the data, wait for the end of the run, to fetch its model."""
+        context = self._context
+        read = functools.partial(
+            open_text, self._run, path=context.options.data, kept_in=context.folder
+        )
         try:
-            text = await trio.to_thread.run_sync(
-                functools.partial(
-                    open_text,
-                    self._run,
-                    path=self._context.options.data,
-                    kept_in=self._context.folder,
-                )
-            )
+            text = await context.checkpoints.with_room(lambda: trio.to_thread.run_sync(read))
         except DataError as error:
             self._data_problem = str(error)
             log.error("cannot train: %s", error)

@@ -11,7 +11,7 @@ import random
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, runtime_checkable
 
 import trio
 
@@ -42,6 +42,9 @@ if TYPE_CHECKING:
     from murmura.swarm.state.checkpoint import Checkpoint
 
 
+_Result = TypeVar("_Result")
+
+
 class Lifecycle(Protocol):
     """The part of the node's state machine that a mode reports to."""
 
@@ -67,6 +70,18 @@ class CheckpointStore(Protocol):
 
     async def save_best(self) -> None:
         """Write pending changes to `best` now. Never raises."""
+        ...
+
+    async def store(self, name: str, write: Callable[[], object]) -> None:
+        """Run `write` in a thread. If it raises OSError, it is repeated once the disk has room.
+
+        Args:
+          name: Describes the result to the operator, as in `the score`.
+        """
+        ...
+
+    async def with_room(self, attempt: Callable[[], Awaitable[_Result]]) -> _Result:
+        """Repeat an attempt while a full disk causes its error, and report that in the status."""
         ...
 
     async def offer(

@@ -63,7 +63,6 @@ class Amendments:
         self._nursery: trio.Nursery | None = None
         self._preparing = trio.CancelScope()
         self._sending: set[tuple[PeerID, Message]] = set()
-        self._disk_problem = ""
         shared: dict[str, Any] = {
             "run_key": membership.run_key,
             "guard": node.guard,
@@ -120,7 +119,7 @@ class Amendments:
     def problem(self) -> str:
         if self._core.is_excluded:
             return f"the run's owner has excluded this node, and can admit it with `murmura amend --allow {self._node.peer_id}`"
-        return self._disk_problem or self._files.problem
+        return self._files.problem
 
     def reload(self) -> None:
         """Load the amendment that a command has stored. Raises NodeError."""
@@ -166,11 +165,16 @@ class Amendments:
             last.summary,
             extra=DISPLAY,
         )
-        self._node.allowlist.access, self._disk_problem = chain.access, ""
+        self._node.allowlist.access = chain.access
         try:
             self._store.keep(chain)
         except NodeError as error:
-            self._disk_problem = f"an amendment is not stored: {error}"
+            self._node.checkpoints.results.defer("an amendment", self._keep_newest, error)
+
+    async def _keep_newest(self) -> None:
+        """Not in a thread, where it could overwrite a later chain. Raises NodeError."""
+        if self._store.newest().rank < self._core.chain.rank:
+            self._store.keep(self._core.chain)
 
     async def _prepare(self, chain: Chain, scope: trio.CancelScope) -> None:
         with scope:

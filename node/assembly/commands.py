@@ -141,7 +141,7 @@ class _Commands:
     async def ended(self, params: Params) -> dict[str, Any]:
         """Respond after the drain, with any state that could not be saved and the reason."""
         await self._node.released.wait()
-        return {"schema_version": SCHEMA_VERSION, "lost": dict(self._node.checkpoints.lost)}
+        return {"schema_version": SCHEMA_VERSION, "lost": self._node.checkpoints.unsaved}
 
     async def pause(self, params: Params) -> dict[str, Any]:
         for_s: Any = params.get("for_s")

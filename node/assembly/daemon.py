@@ -64,6 +64,7 @@ from murmura.node.run.join_command import join_command
 from murmura.node.run.last_flags import keep_flags, restored_flags
 from murmura.node.run.last_run import RESTARTED, keep_last_run
 from murmura.node.run.membership import Membership, resolve
+from murmura.node.run.room import Room
 from murmura.node.security.allowlist import Allowlist
 from murmura.node.security.banning import Banning
 from murmura.node.security.peer_filter import FilteredDirectory, FilteredHost
@@ -245,6 +246,9 @@ async def serve(
     if node is not None and opened is None and not lifecycle.starts_again:
         node.checkpoints.require_written()
         log.info("stopped: %s", terminal.checkpoint_line(node), extra=logs.DISPLAY)
+    elif node is not None and lifecycle.starts_again:
+        for name, reason in node.checkpoints.unsaved.items():
+            log.error("%s could not be written before the restart: %s", name, reason)
     return lifecycle.starts_again
 
 
@@ -307,7 +311,12 @@ def assemble(
         lifecycle=lifecycle,
         rng=rng,
         services=ServiceGroup(rng),
-        checkpoints=Checkpoints(config, membership.folder, membership.run_id),
+        checkpoints=Checkpoints(
+            config,
+            membership.folder,
+            membership.run_id,
+            Room(membership.folder, runs=membership.folder.parent),
+        ),
         pausing=PausingService(config, startup.effective.paths.state_dir, lifecycle),
         banning=banning,
         allowlist=allowlist,

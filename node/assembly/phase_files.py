@@ -128,7 +128,9 @@ class PhaseFiles:
                 peers = list(await node.host.peers())
                 donors = node.rng.sample(peers, min(len(peers), _DONORS_MAX))
                 try:
-                    await fetcher.fetch(path, sha256, donors, bytes_max=size)
+                    await node.checkpoints.room.write(
+                        partial(fetcher.fetch, path, sha256, donors, bytes_max=size)
+                    )
                 except (FetchError, OSError) as error:
                     if trio.current_time() > began_s + _PATIENCE_S:
                         self._report(f"its {what} cannot be fetched ({error}); {advice}")

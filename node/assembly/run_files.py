@@ -44,6 +44,7 @@ from murmura.swarm.state.files import replacing, write_all
 log = logging.getLogger(__name__)
 
 _AGAIN_S: Final = 2.0
+_RESTORE_S: Final = 15.0
 _PATIENCE_S: Final = 5.0
 """Members that have just started are still reading the files that they will serve."""
 _DONORS_MAX: Final = 16
@@ -72,10 +73,12 @@ class RunFiles:
         self.end = RunEnd(node, run)
         self._node = node
         self.run = run
-        self._told = told
+        self._tell = told
         self._folder = node.membership.folder
         self._text = text_from_members(run, options_of(node.config), self._folder)
         self._left_bytes = 0
+        self._is_restoring = False
+        """Training continues meanwhile, so nothing is reported as missing."""
         is_split = getattr(run.table, "stages", 1) > 1
         self._weights_sha256: str = getattr(run.table, "weights_sha256", "") if is_split else ""
         self._sparse: SparseModel | None = None
@@ -86,12 +89,42 @@ class RunFiles:
 
     async def fetch(self, codec: ComputeThread) -> None:
         """Fetch all files that this node needs, waiting for members that have them."""
-        self._left_bytes, self._sparse = self._node.config.fetch_max_mb * 1_000_000, None
+        self._sparse = None
+        await self._fetch_missing(codec)
+
+    async def restore(self, codec: ComputeThread) -> None:
+        """Fetch deleted downloads again, for exports, members and the next start. Until cancelled."""
+        expected = await trio.to_thread.run_sync(self._downloads)
+        while expected:
+            await trio.sleep(_RESTORE_S)
+            if not expected <= await trio.to_thread.run_sync(self._downloads):
+                self._is_restoring = True
+                try:
+                    await self._fetch_missing(codec)
+                except OSError as error:
+                    log.warning("deleted files not restored: %s", error)
+                else:
+                    expected = await trio.to_thread.run_sync(self._downloads)
+                finally:
+                    self._is_restoring = False
+
+    def _downloads(self) -> set[Path]:
+        model = (self._folder / MODEL).glob("*") if model_store.is_downloaded(self._folder) else ()
+        return {path for path in (*model, self._text) if path and path.exists()}
+
+    async def _fetch_missing(self, codec: ComputeThread) -> None:
+        self._left_bytes = self._node.config.fetch_max_mb * 1_000_000
         fetcher = FileFetcher(self._node.caller, codec)
         model, data = self.run.model, self.run.data
         ours = self._folder / MODEL
-        if isinstance(model, HuggingFaceSpec) and Path(model.folder) == ours and not ours.is_dir():
-            await self._fetch_model(fetcher, model)
+        if isinstance(model, HuggingFaceSpec) and Path(model.folder) == ours:
+            if not ours.is_dir():
+                await self._fetch_model(fetcher, model)
+            deleted = await trio.to_thread.run_sync(model_store.deleted, self._folder, model.sha256)
+            for file in deleted:
+                await self._get(
+                    fetcher, ours / file.name, file.sha256, "model", bytes_max=file.byte_count
+                )
         if (
             isinstance(model, HuggingFaceSpec)
             and await trio.Path(model.folder, PARTIAL_LIST).exists()
@@ -197,7 +230,8 @@ class RunFiles:
         while True:
             self._told(f"downloading the run's {what}")
             try:
-                await fetch((await shuffled_peers(self._node))[:_DONORS_MAX])
+                donors = (await shuffled_peers(self._node))[:_DONORS_MAX]
+                await self._node.checkpoints.room.write(partial(fetch, donors))
             except DataError as error:
                 await self._refuse(str(error))
             except FetchError as error:
@@ -211,13 +245,20 @@ class RunFiles:
                 self._say(f"the run's {what} cannot be stored: {error.strerror or error}")
             else:
                 return
-            await trio.sleep(_AGAIN_S)
+            await trio.sleep(_RESTORE_S if self._is_restoring else _AGAIN_S)
 
     async def _refuse(self, problem: str) -> None:
         self._say(problem)
         await trio.sleep_forever()
 
+    def _told(self, activity: str) -> None:
+        if not self._is_restoring:
+            self._tell(activity)
+
     def _say(self, problem: str) -> None:
+        if self._is_restoring:
+            log.info("a deleted file is not restored yet: %s", problem)
+            return
         if problem != self.problem:
             log.warning("not training yet: %s", problem)
         self.problem = problem

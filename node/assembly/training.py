@@ -253,11 +253,14 @@ class TrainingService:
             try:
                 await self._files.fetch(resources.codec)
                 nursery.start_soon(self._files.give)
+                nursery.start_soon(self._files.restore, resources.codec)
                 if self._files.shards:
                     nursery.start_soon(self._files.shards.run)
                 await trio.to_thread.run_sync(node.checkpoints.best.restore)
                 await nursery.start(mode.run, resources)
                 nursery.start_soon(self._monitor)
+                nursery.start_soon(node.checkpoints.keep_retrying, mode.parts, resources.compute)
+                node.pausing.unsaved = self._unsaved_results
                 await self._endpoints.open(mode.wire())
                 task_status.started()
                 await trio.sleep_forever()
@@ -277,6 +280,13 @@ class TrainingService:
                 for warning in progress.warnings:
                     log.warning("%s", warning, extra=NO_DISPLAY)  # `terminal.end_lines` has it
             was_finished = bool(progress.finished)
+
+    def _unsaved_results(self) -> list[str]:
+        """Unfinished training does not count: it must yield the machine, and can be repeated."""
+        checkpoints = self._node.checkpoints
+        if not self.progress().finished:
+            return []
+        return ["the final model"] if checkpoints.unwritten else list(checkpoints.results.unsaved)
 
     def _record_divergence(self, progress: Progress) -> bool:
         """Return whether anything changed. A run has recovered once it passes the failed step."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any, Final
 
@@ -58,6 +59,8 @@ class PausingService:
         self.may_train = trio.Event()
         """Set while training is allowed. Replaced if a pause arrives before training starts."""
         self.training_begun = False
+        self.unsaved: Callable[[], Collection[str]] = tuple
+        """Returns the results that are only in memory. A pause waits, because it would lose them."""
         self.embedded = False
         """The process belongs to a user's program, so it cannot be re-executed."""
 
@@ -84,6 +87,11 @@ class PausingService:
         """Pause at the operator's request. Raises NodeError if that cannot be persisted."""
         if self.embedded:
             raise NodeError("this node runs inside a script: end the script instead")
+        if unsaved := self.unsaved():
+            raise NodeError(
+                f"a pause would lose {min(unsaved)}, which is not stored yet",
+                "free some disk space; `murmura status` shows the problem",
+            )
         self._core.ask(None if for_s is None else unix_s() + for_s)
         self._keep()
         self._look()
@@ -132,7 +140,8 @@ class PausingService:
             self._lifecycle.resumed("the pause is over")
             self.may_train.set()
         elif self.training_begun:
-            self._lifecycle.drain_to_pause(self._because, self._hand_over_s)
+            if not self.unsaved():
+                self._lifecycle.drain_to_pause(self._because, self._hand_over_s)
         else:
             if self.may_train.is_set():
                 self.may_train = trio.Event()

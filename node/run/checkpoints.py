@@ -2,7 +2,8 @@
 
 A mode offers a part at every version (`offer`). When one is due, it is copied on the compute thread
 and written on another thread, one write at a time. A version that comes due during a write is
-skipped. If the disk is full or missing, training continues and `status` reports it.
+skipped. If the disk is full, caches give way. If that is not enough, training continues, `status`
+reports it, and the write is repeated.
 Without memory for a copy of a large part, the compute thread streams it to its file, and the other thread syncs it.
 Parts are independent: a failure in one does not keep the next from being written.
 """
@@ -14,7 +15,7 @@ import logging
 import shutil
 import time
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -26,6 +27,8 @@ from murmura.node.errors import LostError
 from murmura.node.host.clock import unix_s
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.logs import DISPLAY
+from murmura.node.run.results import Results
+from murmura.node.run.room import Room
 from murmura.protocols.ids import RunID
 from murmura.swarm.state.abandoned import Abandoned, scan_abandoned, surplus
 from murmura.swarm.state.best import BestStore
@@ -63,8 +66,12 @@ class Checkpoints:
 
     name = "checkpoints"
 
-    def __init__(self, config: NodeConfig, folder: Path, run: RunID) -> None:
+    def __init__(
+        self, config: NodeConfig, folder: Path, run: RunID, room: Room | None = None
+    ) -> None:
         """`folder` is the run's directory, private to this node."""
+        self.room = room or Room(folder)
+        self.results = Results(self.room)
         self._config = config
         self._folder = folder / FOLDER
         self._run = run
@@ -89,9 +96,14 @@ class Checkpoints:
         self._skipped = 0
         self._begun = False
         self._disk_problem = ""
-        """Why the last checkpoint was not written; empty when it was."""
+        """A disk error that concerns no current part. The next checkpoint clears it."""
         self._part_problems: dict[str, str] = {}
         """Part -> a problem specific to it."""
+        self.unwritten: dict[str, tuple[int, str]] = {}
+        """Part -> the version that the disk last refused, and why."""
+        self._refusal = trio.Event()
+        self._held_steps: dict[str, int] = {}
+        """Part -> the steps of its abandoned state that waits in memory."""
         self.abandoned: list[Abandoned] = []
         self.lost: dict[str, str] = {}
         """Part -> why it was not written at shutdown, losing the progress since its last checkpoint."""
@@ -108,16 +120,40 @@ class Checkpoints:
             self.abandoned = await trio.to_thread.run_sync(scan_abandoned, self._folder.parent)
         self._begun = True
         task_status.started()
-        if not self.enabled:
-            await trio.sleep_forever()
-        await self.scan()
-        async for part, version, tensors, facts in self._offered:
-            await self._write(part, version, tensors, facts)
-            del tensors  # before the next one is waited for
-            await self.save_best()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.results.run)
+            await self.scan()
+            async for part, version, tensors, facts in self._offered:
+                await self._write_offered(part, version, tensors, facts)
+                del tensors  # before the next one is waited for
+                await self.save_best()
+
+    async def keep_retrying(
+        self, parts: Callable[[], Sequence[Part]], compute: ComputeThread
+    ) -> None:
+        """Repeat refused checkpoints until cancelled: a part that stands still is not offered again.
+
+        Args:
+          parts: returns the mode's current parts.
+        """
+
+        async def attempt() -> bool:
+            for name, (version, _) in list(self.unwritten.items()):
+                part = next((part for part in parts() if part.name == name), None)
+                if part is None or self._is_here(part):
+                    self.unwritten.pop(name, None)
+                elif part.version == version:
+                    await self._save(part, compute, is_urgent=False)
+            return not self.unwritten
+
+        while True:
+            await self._refusal.wait()
+            await self.room.retry(attempt)
+            self._refusal = trio.Event()
 
     async def drain(self, deadline_s: float) -> None:
         """The training service requests the last checkpoint, once its mode has drained."""
+        await self.results.flush()
 
     def status(self) -> dict[str, Any]:
         # By time, because the epochs of different parts are not comparable.
@@ -145,7 +181,14 @@ class Checkpoints:
     @property
     def problem(self) -> str:
         """Why a checkpoint is not being written; empty if there is no problem."""
-        return self._disk_problem or next(iter(self._part_problems.values()), "")
+        refusals = (reason for _, reason in self.unwritten.values())
+        problems = (*refusals, self._disk_problem, *self._part_problems.values())
+        return next(filter(None, problems), self.results.problem or self.room.problem)
+
+    @property
+    def unsaved(self) -> dict[str, str]:
+        """Everything that a node that has drained could not store, and why."""
+        return self.lost | self.results.unsaved
 
     # --- the interface for modes (swarm.mode.CheckpointStore) ---
 
@@ -174,7 +217,9 @@ class Checkpoints:
             )
             return
         try:
-            version, tensors, facts = await self._copy(part, compute, compute.spare_bytes)
+            version, tensors, facts = await self.room.write(
+                functools.partial(self._copy, part, compute, compute.spare_bytes)
+            )
             # Never block: if the writer is no longer available, skip this checkpoint.
             self._send.send_nowait((part, version, tensors, facts))
             self._own_cadences[part.name].wrote(trio.current_time(), version)
@@ -183,7 +228,7 @@ class Checkpoints:
             await _discard(tensors)
         except OSError as error:
             self._own_cadences[part.name].wrote(trio.current_time(), part.version)  # retry when due
-            self._note_disk_error(error)
+            self._note_unwritten(part, error)
         except Exception as error:  # noqa: BLE001 - a part's failure must not fail the mode
             self._note_failure(part.name, error)
 
@@ -199,32 +244,20 @@ class Checkpoints:
 
     async def save(self, part: Part, compute: ComputeThread) -> bool:
         """Write a part now, even if not due, unless that version exists. Return False on failure."""
-        if not self.enabled:
-            return True
-        try:
-            if self._is_here(part):
-                return True
-            return await self._write(part, *await self._copy(part, compute))
-        except OSError as error:
-            self._note_disk_error(error)
-            return False
-        except Exception as error:  # noqa: BLE001 - the next part is still written
-            self._note_failure(part.name, error)
-            return False
+        return not self.enabled or await self._save(part, compute, is_urgent=True)
 
     async def save_best(self) -> None:
         """Write the best model and the validation history, if they have changed."""
-        if not self.best.dirty:
-            return
-        try:
-            _, cpu_s = await trio.to_thread.run_sync(
-                _costed, lambda: self.best.flush(unix_s()), limiter=self._writing
-            )
-        except Exception as error:  # noqa: BLE001 - the boundary: retried with the next checkpoint
-            self._note_failure(_BEST_MODEL, error)
-        else:
-            self._cpu_s += cpu_s
-            self._part_problems.pop(_BEST_MODEL, None)
+        if self.best.dirty:
+            await self.results.store(_BEST_MODEL, self._write_best)
+
+    async def store(self, name: str, write: Callable[[], object]) -> None:
+        """Write another result in a thread, now or once there is room."""
+        await self.results.store(name, functools.partial(trio.to_thread.run_sync, write))
+
+    async def with_room(self, attempt: Callable[[], Awaitable[Result]]) -> Result:
+        """Repeat an attempt for as long as it fails because the disk is full."""
+        return await self.room.wait_to_write(attempt)
 
     def leave_with(self, parts: Sequence[Part]) -> None:
         """Mark unsaved parts as lost until peers have them or `save_last` has written them."""
@@ -240,18 +273,20 @@ class Checkpoints:
             if await self.save(part, compute):
                 self.lost.pop(part.name, None)
             elif part.version:
-                self.lost[part.name] = self._part_problems.get(part.name) or self._disk_problem
+                self.lost[part.name] = self._part_problems.get(part.name) or self.problem
         await self.save_best()
+        await self.results.flush(is_urgent=True)
 
     def require_written(self) -> None:
         """Raise LostError if this node has shut down with unsaved state."""
-        if self.lost:
-            raise LostError(self.lost)
+        if self.unsaved:
+            raise LostError(self.unsaved)
 
     async def forget(self, part: str) -> None:
         """Delete the checkpoints of a part that this node no longer holds."""
         self._own_cadences.pop(part, None)
         self._sizes.pop(part, None)
+        self.unwritten.pop(part, None)
         self._part_problems.pop(part, None)
         gone = [c for c in self._here if c.manifest.part == part]
         if gone:
@@ -262,17 +297,10 @@ class Checkpoints:
         item = Abandoned(part.version, steps)
         if self.enabled:
             try:
-                item = await compute.run_own(
-                    self._write_abandoned, part, part.facts(item.step), item
-                )
-            except OSError as error:
-                self._note_disk_error(error)
+                item = await self._abandon(part, compute, item)
             except Exception as error:  # noqa: BLE001 - a part's failure must not fail the mode
                 self._note_failure(part.name, error)
-        with suppress(OSError):
-            self.abandoned = await trio.to_thread.run_sync(scan_abandoned, self._folder.parent)
-        if all((known.step, known.steps) != (item.step, item.steps) for known in self.abandoned):
-            self.abandoned = [*self.abandoned, item]
+        await self._list_abandoned(item)
         return item
 
     async def forget_from(self, version: int) -> None:
@@ -352,6 +380,42 @@ class Checkpoints:
             for c in self._here
         )
 
+    async def _save(self, part: Part, compute: ComputeThread, *, is_urgent: bool) -> bool:
+        async def attempt() -> None:
+            await self._write(part, *await self._copy(part, compute))
+
+        try:
+            if not self._is_here(part):
+                await self.room.write(attempt, is_urgent=is_urgent)
+        except Exception as error:  # noqa: BLE001 - the next part is still written
+            self._note_unwritten(part, error)
+            return False
+        return True
+
+    async def _write_offered(
+        self, part: Part, version: int, copied: Copied, facts: PartFacts
+    ) -> None:
+        attempt = functools.partial(self._write, part, version, copied, facts)
+        try:
+            # A draft can be committed only once.
+            await (self.room.write(attempt) if isinstance(copied, Mapping) else attempt())
+        except Exception as error:  # noqa: BLE001 - the boundary: other parts are still written
+            self._note_unwritten(part, error)
+
+    async def _write_best(self) -> None:
+        """Raises OSError."""
+        try:
+            _, cpu_s = await trio.to_thread.run_sync(
+                _costed, lambda: self.best.flush(unix_s()), limiter=self._writing
+            )
+        except OSError:
+            raise
+        except Exception as error:  # noqa: BLE001 - the boundary: retried with the next checkpoint
+            self._note_failure(_BEST_MODEL, error)
+        else:
+            self._cpu_s += cpu_s
+            self._part_problems.pop(_BEST_MODEL, None)
+
     async def _copy(
         self, part: Part, compute: ComputeThread, spare_bytes: int = 0
     ) -> tuple[int, Copied, PartFacts]:
@@ -377,8 +441,36 @@ class Checkpoints:
                 return version, Draft(self._folder, self._run, part.name, version, tensors)
         return part.snapshot()
 
+    async def _abandon(self, part: Part, compute: ComputeThread, item: Abandoned) -> Abandoned:
+        """If the disk refuses, one copy per part waits in memory: the one with the most steps."""
+        facts = part.facts(item.step)
+        attempt = functools.partial(compute.run_own, self._write_abandoned, part, facts, item)
+        try:
+            return await self.room.write(attempt, is_urgent=True)
+        except OSError as error:
+            is_largest = item.steps >= self._held_steps.get(part.name, 0)
+            if is_largest and (copy := await compute.run_own(_frozen, part, compute.spare_bytes)):
+                self._held_steps[part.name] = item.steps
+                write = functools.partial(self._abandon_copy, copy, facts, item)
+                self.results.defer(f"the abandoned state of {part.name}", write, error)
+            else:
+                self._note_problem(_refusal_text(error))
+            return item
+
+    async def _abandon_copy(self, copy: Part, facts: PartFacts, item: Abandoned) -> None:
+        """Raises OSError."""
+        item = await trio.to_thread.run_sync(self._write_abandoned, copy, facts, item)
+        self._held_steps.pop(copy.name, None)
+        await self._list_abandoned(item)
+
+    async def _list_abandoned(self, newest: Abandoned) -> None:
+        with suppress(OSError):
+            self.abandoned = await trio.to_thread.run_sync(scan_abandoned, self._folder.parent)
+        if not any(map(newest.is_same, self.abandoned)):
+            self.abandoned = [*self.abandoned, newest]
+
     def _write_abandoned(self, part: Part, facts: PartFacts, item: Abandoned) -> Abandoned:
-        """On the compute thread. Several parts may share the directory: a failure leaves it as it was."""
+        """In a thread. Several parts may share the directory: a failure leaves it as it was."""
         from murmura.swarm.state.checkpoint_tensors import write_checkpoint
 
         folder, state = item.folder_in(self._folder.parent), (part.live or part.snapshot)()
@@ -399,11 +491,17 @@ class Checkpoints:
             for path in self._folder.rglob(f"*{PARTIAL_SUFFIX}"):
                 path.unlink()
 
-    def _note_disk_error(self, error: OSError) -> None:
-        self._note_problem(f"no checkpoint is written: {error.strerror or error}")
+    def _note_unwritten(self, part: Part, error: Exception) -> None:
+        if not isinstance(error, OSError):
+            self._note_failure(part.name, error)
+            return
+        if (problem := _refusal_text(error)) != self.problem:
+            log.error("%s; training continues", problem)
+        self.unwritten[part.name] = part.version, problem
+        self._refusal.set()
 
-    async def _write(self, part: Part, version: int, copied: Copied, facts: PartFacts) -> bool:
-        """Write one checkpoint, and return whether it succeeded."""
+    async def _write(self, part: Part, version: int, copied: Copied, facts: PartFacts) -> None:
+        """Write one checkpoint. Raises OSError."""
         from murmura.swarm.state.checkpoint_tensors import Draft, write_checkpoint
 
         def write() -> Checkpoint:
@@ -414,23 +512,15 @@ class Checkpoints:
             )
 
         began_s = trio.current_time()
-        try:
-            # A draft is nearly done, so it is completed even if the time to leave has run out.
-            with trio.CancelScope(shield=isinstance(copied, Draft)):
-                written, cpu_s = await trio.to_thread.run_sync(
-                    _costed, write, limiter=self._writing
-                )
-        except OSError as error:
-            self._note_disk_error(error)
-            return False
-        except Exception as error:  # noqa: BLE001 - the boundary: other parts are still written
-            self._note_failure(part.name, error)
-            return False
+        # A draft is nearly done, so it is completed even if the time to leave has run out.
+        with trio.CancelScope(shield=isinstance(copied, Draft)):
+            written, cpu_s = await trio.to_thread.run_sync(_costed, write, limiter=self._writing)
         self._cpu_s += cpu_s
         self._sizes[part.name] = written.manifest.byte_count
         self._write_seconds = round(trio.current_time() - began_s, 3)
         self._written += 1
-        if self._disk_problem or part.name in self._part_problems:
+        was_last = self.unwritten.pop(part.name, None) and not self.unwritten
+        if was_last or self._disk_problem or part.name in self._part_problems:
             log.info("checkpoints are written again", extra=DISPLAY)
         self._disk_problem = ""
         self._part_problems.pop(part.name, None)
@@ -444,7 +534,6 @@ class Checkpoints:
         others = [c for c in self._here if c.manifest_file != written.manifest_file]
         self._here = sorted([written, *others], key=lambda c: c.manifest.order, reverse=True)
         await trio.to_thread.run_sync(self._forget_old, part.needs, limiter=self._writing)
-        return True
 
     def _note_failure(self, part: str, error: Exception) -> None:
         """Record a failure not caused by the disk: a bug, or a part whose state is unreadable now."""
@@ -483,6 +572,21 @@ class Checkpoints:
                 log.warning("old checkpoint not deleted: %s", error.strerror)
                 continue
             self._here = [c for c in self._here if c is not checkpoint]
+
+
+def _refusal_text(error: OSError) -> str:
+    return f"no checkpoint is written: {error.strerror or error}"
+
+
+def _frozen(part: Part, spare_bytes: int) -> Part | None:
+    """Copy a part's present state, if there is memory for it. On the compute thread."""
+    from murmura.swarm.hosting.spool import is_large, spare_share
+
+    size = sum(tensor.nbytes for tensor in part.live()[1].values()) if part.live else 0
+    if is_large(size) and size > spare_share(spare_bytes):
+        return None
+    state = part.snapshot()
+    return Part(part.name, part.version, snapshot=lambda: state, load=lambda tensors: None)
 
 
 async def _discard(copied: Copied) -> None:

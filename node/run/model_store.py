@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import hashlib
 import shutil
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from murmura.node.run.disk import tree_bytes
 from murmura.node.run.file_places import MODEL
-from murmura.swarm.huggingface.folder import PARTIAL_LIST
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.run.files import NamedFile, list_untrusted
+from murmura.swarm.huggingface.folder import PARTIAL_LIST, is_weight_file
 
 FILE_LIST: Final = "model.files"
 """In a run's directory: the file list whose hash identifies the model."""
@@ -48,6 +51,24 @@ def store(folder: Path, download: Path) -> None:
     else:
         download.replace(path)
     _link(folder, path)
+
+
+def is_downloaded(folder: Path) -> bool:
+    return _is_stored(folder / MODEL)
+
+
+def deleted(folder: Path, sha256: str) -> list[NamedFile]:
+    """Return the files that a downloaded model has lost. A partial model fetches its own weights."""
+    if not is_downloaded(folder):
+        return []
+    model = folder / MODEL
+    for path in folder.parent.glob(f"*/{FILE_LIST}"):  # another run may have downloaded it
+        with suppress(RemoteProtocolError):
+            files = list_untrusted(path.read_bytes(), sha256)
+            if (model / PARTIAL_LIST).exists():
+                files = tuple(file for file in files if not is_weight_file(file.name))
+            return [file for file in files if not (model / file.name).exists()]
+    return []
 
 
 def unshared_bytes(folder: Path) -> int:

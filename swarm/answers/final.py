@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 
@@ -17,10 +18,19 @@ log = logging.getLogger(__name__)
 
 _POLL_S: Final = 0.25
 
+Store: TypeAlias = Callable[[str, Callable[[], object]], Awaitable[None]]
+
 
 def whole_run_seconds(run: RunSpec, seconds: float, steps: int) -> float:
     """Estimate the time of all steps from that of some. A node that has resumed has timed only the last."""
     return seconds * (run.training.steps - run.first_step) / max(1, steps)
+
+
+async def _store_once(name: str, write: Callable[[], object]) -> None:
+    try:
+        await trio.to_thread.run_sync(write)
+    except OSError as error:
+        log.warning("cannot save %s: %s", name, error.strerror)
 
 
 class FinalScore:
@@ -28,14 +38,22 @@ class FinalScore:
 
     Args:
       final_model: returns a name of the final model, or None while there is none.
+      store: repeats a write that fails; see `CheckpointStore.store`.
     """
 
-    def __init__(self, run: RunSpec, folder: Path, final_model: Callable[[], str | None]) -> None:
+    def __init__(
+        self,
+        run: RunSpec,
+        folder: Path,
+        final_model: Callable[[], str | None],
+        store: Store = _store_once,
+    ) -> None:
         self.wanted = run.has_conversations
         """Cleared on a node that cannot ask."""
         self._run = run
         self._folder = folder
         self._final_model = final_model
+        self._store = store
         self._latest: Scored | None = None
 
     @property
@@ -68,8 +86,5 @@ class FinalScore:
         result = Scored(str(self._run.phase_id), model, answers)
         if answers is not None:
             log.info("answers: %s", answers_text(answers))
-        try:
-            await trio.to_thread.run_sync(write_scored, self._folder, result)
-        except OSError as error:
-            log.warning("cannot save the score of the answers: %s", error.strerror)
+        await self._store("the score of the answers", partial(write_scored, self._folder, result))
         self._latest = result

@@ -283,7 +283,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         if peer.defence.is_distrusted:
             yield _DISTRUSTED
         for item in self._context.checkpoints.abandoned:
-            if item in self._abandoned or item.step > peer.core.step:
+            if any(map(item.is_same, self._abandoned)) or item.step > peer.core.step:
                 yield item.notice(self._run)
         apart = peer.core.progress.apart
         if versions := [apart[member] for member in peer.core.contacts if member in apart]:

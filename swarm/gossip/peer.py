@@ -319,8 +319,9 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        if (item := self.diluted) is None:
+        if self.diluted is None:
             return ()
+        item = self.diluted.as_in(self._context.checkpoints.abandoned)
         kept = f"the model from before is in {item.checkpoint}"
         if self._context.run.mode == MODE:
             kept = f"`murmura checkpoints export PATH --abandoned --step {item.step}` writes the model from before"

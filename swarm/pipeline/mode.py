@@ -109,7 +109,10 @@ class PipelineMode:
         self._held_out: float | None = None
         self._final = FinalValidation(wanted=False)
         self._score = FinalScore(
-            context.run, context.folder, lambda: "" if self._complete else None
+            context.run,
+            context.folder,
+            lambda: "" if self._complete else None,
+            context.checkpoints.store,
         )
         self._step_s: float | None = None
         self._seconds_per_step: float | None = None
@@ -488,11 +491,10 @@ class PipelineMode:
             memory_max_bytes=node_options.memory_max_bytes,
             kept_in=self._context.folder,
         )
+        # A pattern may match a whole file system, so a stopping node does not wait for the read.
+        read = functools.partial(trio.to_thread.run_sync, load, abandon_on_cancel=True)
         try:
-            # A pattern may match a whole file system, so a stopping node does not wait for the read.
-            text = await (
-                feed.opened() if feed else trio.to_thread.run_sync(load, abandon_on_cancel=True)
-            )
+            text = await (feed.opened() if feed else self._context.checkpoints.with_room(read))
             dataset = await trio.to_thread.run_sync(
                 microbatches_over, text, self._run, node_options.data, abandon_on_cancel=True
             )

@@ -34,7 +34,11 @@ class Superseded:
         self._contributions = contributions
         self._newest: Record | None = None
         self._new_term = trio.Event()
-        self.warnings: tuple[str, ...] = ()
+        self._kept: Abandoned | None = None
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        return (_notice(self._kept.as_in(self._checkpoints.abandoned)),) if self._kept else ()
 
     def follow(self, record: Record, came_with: Record | None) -> None:
         """Take the run's newest record, and the newest one that was on disk."""
@@ -63,9 +67,7 @@ class Superseded:
             shared = parted_at(newest, *checkpoint.manifest.order)
             steps = 0 if shared is None else checkpoint.manifest.version - shared
             if steps > 1 and (part := await _loaded(self._checkpoints, checkpoint)):
-                self.warnings = (
-                    _notice(await self._checkpoints.abandon(part, compute, steps=steps)),
-                )
+                self._kept = await self._checkpoints.abandon(part, compute, steps=steps)
                 log.warning("%s", *self.warnings)
 
 

@@ -6,6 +6,7 @@ abandoned/391-369/outer/0000-000000000391.json   step 391, with 369 steps that t
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -30,6 +31,14 @@ class Abandoned:
 
     def folder_in(self, run_folder: Path) -> Path:
         return run_folder / ABANDONED / f"{self.step}-{self.steps}"
+
+    def is_same(self, other: Abandoned) -> bool:
+        """Tell whether both describe the same work, whether or not it has been written."""
+        return (self.step, self.steps) == (other.step, other.steps)
+
+    def as_in(self, known: Iterable[Abandoned]) -> Abandoned:
+        """Return its entry in a node's list, since a write that has failed may succeed later."""
+        return next(filter(self.is_same, known), self)
 
     def notice(self, run: RunSpec) -> str:
         """Return the message for the operator."""

@@ -137,7 +137,9 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         """The model that this node has built, and trains on its own batches."""
         self._advice: tuple[str, ...] = ()
         self._loaded_step = 0
-        self._score = FinalScore(context.run, context.folder, self._final_model)
+        self._score = FinalScore(
+            context.run, context.folder, self._final_model, context.checkpoints.store
+        )
         self._initial: InitialState | None = None
         """The checkpoint of a run with `[start]`."""
 
@@ -275,7 +277,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             return True
         self._context.lifecycle.needs_state(self.name, "reading the data")
         try:
-            task = self._task = await self._open_task()
+            task = self._task = await self._context.checkpoints.with_room(self._open_task)
             share = self._share = DataShare(self._context.me, self._presence, task)
             if not founds:
                 with trio.move_on_after(_FIRST_LOOK_S):

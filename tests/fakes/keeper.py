@@ -21,6 +21,12 @@ class NothingKept:
     async def save_best(self) -> None:
         await trio.lowlevel.checkpoint()
 
+    async def store(self, name: str, write: Any) -> None:
+        await trio.to_thread.run_sync(write)
+
+    async def with_room(self, attempt: Any) -> Any:
+        return await attempt()
+
     async def offer(self, part: object, compute: object, **options: bool) -> None:
         await trio.lowlevel.checkpoint()
 

@@ -1,9 +1,11 @@
-"""A directory of shards and their texts, within a size limit."""
+"""A directory of shards and their texts, within a size limit. Its files may vanish at any time."""
 
 from __future__ import annotations
 
+import re
 import shutil
 from collections.abc import Collection
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +18,7 @@ SHARD: Final = ".shard"
 """Suffix of a verified download, which is kept for other members."""
 TEXT: Final = ".text"
 _DISK_RESERVE_BYTES: Final = 16 << 20
+_NAME: Final = re.compile(r"([0-9a-f]{64})\.[a-z.]+")
 
 
 class CacheFullError(DataError):
@@ -26,18 +29,22 @@ class Cache:
     """Files are named by their shard's hash and a suffix. One thread changes it at a time.
 
     Methods raise OSError.
+
+    Args:
+      reserved_bytes: disk space for checkpoints. Only files that training needs now may take it.
     """
 
-    def __init__(self, folder: Path, bytes_max: int) -> None:
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    def __init__(self, folder: Path, bytes_max: int, reserved_bytes: int = 0) -> None:
         self.folder = folder
         self._bytes_max = bytes_max
+        self._reserved_bytes = reserved_bytes
+        self._sizes: dict[Path, int] = {}
+        """The oldest first."""
+        self.byte_count = 0
+        self.refresh()
         for unfinished in folder.glob(f"*{TEXT}{PARTIAL_SUFFIX}"):
             unfinished.unlink(missing_ok=True)
-        found = sorted((path.stat().st_mtime, path) for path in folder.iterdir())
-        self._sizes = {path: path.stat().st_size for _, path in found}
-        """The oldest first."""
-        self.byte_count = sum(self._sizes.values())
+        self.record(*sorted(folder.iterdir(), key=lambda path: path.stat().st_mtime))
 
     def __contains__(self, path: Path) -> bool:
         return path in self._sizes
@@ -49,20 +56,29 @@ class Cache:
         """Account for files that were written or deleted."""
         for path in paths:
             self.byte_count -= self._sizes.pop(path, 0)
-            if path.exists():
+            with suppress(FileNotFoundError):
                 self._sizes[path] = path.stat().st_size
                 self.byte_count += self._sizes[path]
 
-    def make_room(self, byte_count: int, keep: Collection[Path], *, written: int = 0) -> None:
+    def refresh(self) -> None:
+        """Account for what others have deleted, which may be the directory itself."""
+        self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self.record(*self._sizes.keys() - set(self.folder.iterdir()))
+
+    def make_room(
+        self, byte_count: int, keep: Collection[Path], *, written: int = 0, is_early: bool = False
+    ) -> None:
         """Delete old files until a further one fits the limit and the disk. Raises CacheFullError.
 
         Args:
           written: the part of the new file that is on the disk already.
+          is_early: the file is not needed yet.
         """
         free = shutil.disk_usage(self.folder).free - _DISK_RESERVE_BYTES + written
-        limit = min(self._bytes_max, self.byte_count + free)
-        if self.byte_count + byte_count <= limit:
+        target = min(self._bytes_max, self.byte_count + free - self._reserved_bytes)
+        if self.byte_count + byte_count <= target:
             return
+        limit = target if is_early else min(self._bytes_max, self.byte_count + free)
         if (needed := byte_count + sum(self._sizes.get(path, 0) for path in keep)) > limit:
             cause = (
                 f"`murmura run --shard-cache-mb {self._bytes_max // 10**6}` allows: raise that limit"
@@ -75,5 +91,23 @@ class Cache:
         for path in [path for path in self._sizes if path not in keep]:
             path.unlink(missing_ok=True)
             self.record(path)
-            if self.byte_count + byte_count <= limit:
+            if self.byte_count + byte_count <= target:
                 return
+
+
+def evict(folder: Path, keep: Collection[str], *, beside: Path) -> int:
+    """Delete a cache's files, and return their size. Never raises.
+
+    Args:
+      keep: the hashes of the shards that stay.
+      beside: only files on the disk of this path are deleted.
+    """
+    freed = 0
+    with suppress(OSError):
+        for path in list(folder.iterdir()):
+            with suppress(OSError):
+                name, found = _NAME.fullmatch(path.name), path.stat()
+                if name and name[1] not in keep and found.st_dev == beside.stat().st_dev:
+                    path.unlink()
+                    freed += found.st_size
+    return freed

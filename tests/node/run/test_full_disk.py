@@ -1,0 +1,166 @@
+"""Caches give way to results, and results that met a full disk are stored once there is room."""
+
+from __future__ import annotations
+
+import dataclasses
+import errno
+import os
+from functools import partial
+
+import pytest
+import torch
+import trio
+
+from benchmarks.week.disk import Disks
+from murmura.node.errors import LostError, NodeError
+from murmura.node.host.config import NodeConfig
+from murmura.node.run.checkpoints import Checkpoints
+from murmura.node.run.room import Room
+from murmura.protocols.validation import Validation
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.state.abandoned import abandoned_checkpoints
+from murmura.swarm.state.best_files import BestPart, scan_best
+from murmura.swarm.state.files import replacing
+from tests.node.run.test_checkpoints import COMPUTE, RUN, disk_is_full, part
+from tests.node.test_collective import finished, play, train, until
+from tests.node.test_text_travels import write_run
+
+USED, NEEDED = "a" * 64, "b" * 64
+
+
+@pytest.fixture
+def full():
+    """The set of directories whose disk is full."""
+    disks = Disks()
+    with disks.installed():
+        yield disks.full
+
+
+async def started(world, folder):
+    config = NodeConfig(checkpoint_every_steps=1)
+    checkpoints = Checkpoints(config, folder, RUN, Room(folder, runs=world.folder))
+    await world.nursery.start(checkpoints.run)
+    return checkpoints
+
+
+async def eventually(condition):
+    while not condition():  # noqa: ASYNC110 - there is no event
+        await trio.sleep(0.05)
+
+
+def touch(path):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with replacing(path) as file:
+        file.write(b"x")
+
+
+@pytest.mark.parametrize(
+    ("in_the_way", "last", "left", "written"),
+    [
+        (f"run/shards/{USED}.text", False, {NEEDED, "notes"}, 1),
+        (f"old/shards/{USED}.shard", True, {NEEDED, "notes"}, 1),
+        (f"run/shards/{NEEDED}.text", True, {"notes"}, 1),
+        (f"run/shards/{NEEDED}.text", False, {NEEDED, "notes"}, 0),
+    ],
+)
+def test_cached_shards_give_way(tmp_path, monkeypatch, in_the_way, last, left, written):
+    for name in f"{USED}.text", f"{NEEDED}.text", "notes.txt":
+        touch(tmp_path / "run" / "shards" / name)
+    touch(blocker := tmp_path / in_the_way)
+    monkeypatch.setattr(os, "fsync", lambda descriptor: blocker.exists() and disk_is_full())
+
+    async def script(world):
+        checkpoints = await started(world, tmp_path / "run")
+        checkpoints.room.in_use = lambda: {NEEDED}
+        while not (checkpoints.problem or checkpoints.status()["count"]):
+            await checkpoints.offer(part(1), COMPUTE, last=last)
+            await trio.sleep(0.05)
+        assert checkpoints.status()["count"] == written
+
+    play(tmp_path, script)
+    assert {path.stem for path in tmp_path.glob("*/shards/*")} == left
+
+
+def test_every_result_is_stored_once_there_is_room(tmp_path, full):
+    async def script(world):
+        checkpoints = await started(world, tmp_path)
+        world.nursery.start_soon(checkpoints.keep_retrying, lambda: [part(9)], COMPUTE)
+        full.add(tmp_path)
+        weights = torch.ones(3)
+        old = dataclasses.replace(part(5), snapshot=lambda: (5, {"w": weights.clone()}))
+        item = await checkpoints.abandon(old, COMPUTE, steps=4)
+        weights.zero_()
+        await checkpoints.abandon(part(6), COMPUTE, steps=2)
+        checkpoints.best.retain(BestPart("model", Validation(9, 1.0)), lambda: {"w": weights})
+        await checkpoints.offer(part(9), COMPUTE, last=True)
+        await checkpoints.store("the score", partial(touch, tmp_path / "score"))
+        await trio.sleep(3)
+        assert "No space left" in checkpoints.problem
+        assert len(checkpoints.unsaved) == 3
+
+        full.clear()
+        await eventually(lambda: not checkpoints.problem)
+        checkpoints.require_written()
+        assert [found.manifest.version for found in await checkpoints.scan()] == [9]
+        assert scan_best(tmp_path / "checkpoints", RUN)[0]
+        assert (tmp_path / "score").exists()
+        assert item.as_in(checkpoints.abandoned).checkpoint
+        (kept,) = abandoned_checkpoints(tmp_path, RUN)
+        assert (await checkpoints.load(kept, None))["w"].tolist() == [1, 1, 1]
+
+    play(tmp_path, script)
+
+
+def test_a_stop_tries_again_and_reports_what_is_still_unsaved(tmp_path, full):
+    async def script(world):
+        checkpoints = Checkpoints(NodeConfig(), tmp_path, RUN)
+        full.add(tmp_path)
+        await checkpoints.store("the score", partial(touch, tmp_path / "score"))
+        await checkpoints.save_last([], COMPUTE)
+        with pytest.raises(LostError, match="the score could not be written: No space"):
+            checkpoints.require_written()
+        full.clear()
+        await checkpoints.drain(1.0)
+        checkpoints.require_written()
+
+    play(tmp_path, script)
+
+
+def test_only_a_full_disk_is_waited_for(tmp_path):
+    async def script(world):
+        checkpoints, seen = Checkpoints(NodeConfig(), tmp_path, RUN), []
+
+        async def read():
+            seen.append(checkpoints.problem)
+            raise DataError("no tokens") from OSError(errno.EIO if seen[1:] else errno.EDQUOT, "")
+
+        with pytest.raises(DataError):
+            await checkpoints.with_room(read)
+        assert [*seen, checkpoints.problem] == ["", "waiting for disk space: no tokens", ""]
+
+    play(tmp_path, script)
+
+
+@pytest.mark.slow
+@pytest.mark.guard
+@pytest.mark.parametrize("mode", ["collective", "gossip", "pipeline"])
+def test_a_final_model_outlasts_a_full_disk_and_a_pause(tmp_path, full, mode):
+    write_run(tmp_path)
+    text = (tmp_path / "run.toml").read_text().replace('"collective"', f'"{mode}"')
+    if mode == "pipeline":
+        text = text.replace("batch = 2\n", "") + "[pipeline]\nstages = 1\n"
+
+    async def script(world):
+        node = await world.node(run=world.run_file(text), threads=1, nice=0)
+        await world.nursery.start(node.checkpoints.run)
+        full.add(node.membership.folder / "checkpoints")
+        await until(await train(world, node), finished)
+        await eventually(lambda: node.checkpoints.unwritten)
+        with pytest.raises(NodeError, match="a pause would lose the final model"):
+            node.pausing.pause(None)
+        full.clear()
+        await eventually(lambda: not node.checkpoints.problem)
+        assert (await node.checkpoints.scan())[0].manifest.version >= 3
+        assert node.pausing.pause(None)["paused"]
+
+    play(tmp_path, script)
