@@ -18,8 +18,11 @@ from murmura.swarm.data.shards.opening import Opening
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import Progress
+from murmura.swarm.whole_model.forecast import trained_numbers
 
 _POLL_S: Final = 3.0
+_RESERVED_BYTES: Final = 48
+"""Per trained parameter: half for the next checkpoint and best model, half for temporary files."""
 
 
 class ShardSupply:
@@ -41,6 +44,7 @@ class ShardSupply:
 
     async def run(self) -> None:
         """Work until cancelled. The model's files must be here."""
+        self._node.checkpoints.room.in_use = self.feed.shards_in_use
         async with (
             ComputeThread("shards", nice=self._node.config.nice) as hashing,
             trio.open_nursery() as nursery,
@@ -76,10 +80,12 @@ class ShardSupply:
             await trio.sleep(_POLL_S)
 
     def _open(self, shards: tuple[NamedFile, ...]) -> Opening:
+        parameters = trained_numbers(self._run) // getattr(self._run.table, "stages", 1)
         return Opening(
             self._run,
             shards,
             self._exchange.sources,
             self._node.membership.folder,
             cache_bytes=self._node.config.shard_cache_mb * 10**6,
+            reserved_bytes=_RESERVED_BYTES * parameters,
         )

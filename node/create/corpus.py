@@ -76,6 +76,8 @@ def _summary(found: ShardSurvey, context: int) -> Iterator[str]:
         f" of {context:,}"
     )
     yield f"Validation: {counted(data.held_out_sequences, 'sequence')} of these shards; other splits are not used"
+    for problem in found.unreadable:
+        yield f"Skipped: {problem}"
     if found.unusable_rows:
         yield f"Skipped: {found.unusable_rows:,} rows of the sample have no text"
     advice = "; see `murmura run --shard-cache-mb N`" if found.cache_bytes > CACHE_BYTES else ""

@@ -39,6 +39,10 @@ class ParserUnavailableError(UnreadableError):
     """This machine could not parse a file, which may well be intact."""
 
 
+class ContentError(UnreadableError):
+    """The file's bytes alone make it unreadable, so every machine finds the same."""
+
+
 class DataMismatchError(DataError):
     """The files here are not the ones the run names."""
 

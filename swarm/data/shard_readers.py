@@ -1,17 +1,20 @@
 """Read the documents of a shard. Runs in `swarm.data.parser_process`.
 
 Each piece has whole documents, and `SEPARATOR` follows each. The last piece is `SEPARATOR` and the
-number of rows without text.
+number of rows without text, or else `SEPARATOR` and why no machine can read the shard.
 """
 
 from __future__ import annotations
 
 import io
 import json
+import re
+import zlib
 from collections.abc import Callable, Iterator
-from typing import Any, BinaryIO, Final
+from functools import partial
+from typing import Any, BinaryIO, Final, TypeAlias
 
-from murmura.swarm.data.errors import UnreadableError
+from murmura.swarm.data.errors import ContentError
 from murmura.swarm.data.parsers import arrow_problem, missing_package
 
 SEPARATOR: Final = "\0"
@@ -19,6 +22,10 @@ _PIECE_CHARACTERS: Final = 1 << 18
 _BATCH_ROWS: Final = 128
 _BUFFER_BYTES: Final = 1 << 20
 _ZSTD: Final = b"\x28\xb5\x2f\xfd"
+_RESOURCES: Final = re.compile("alloc|memory|resource|thread", re.IGNORECASE)
+"""Arrow's codecs report a lack of these with the same class of error as damage."""
+
+Reader: TypeAlias = Callable[[BinaryIO, str, str], Iterator[str]]
 
 
 def read_parquet_shard(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
@@ -26,7 +33,7 @@ def read_parquet_shard(file: BinaryIO, encoding: str, column: str) -> Iterator[s
     try:
         table = arrow.parquet.ParquetFile(file, buffer_size=_BUFFER_BYTES, pre_buffer=False)
         if column not in (names := table.schema_arrow.names):
-            raise UnreadableError(f"has no column {column!r}, only {', '.join(names)[:200]!a}")
+            raise ContentError(f"has no column {column!r}, only {', '.join(names)[:200]!a}")
         batches = table.iter_batches(_BATCH_ROWS, columns=[column], use_threads=False)
         yield from _pieces((text for batch in batches for text in batch[0].to_pylist()), column)
     except arrow.ArrowException as error:
@@ -60,7 +67,7 @@ def _pieces(values: Iterator[object], column: str) -> Iterator[str]:
             yield "".join(documents)
             documents, size = [], 0
     if unusable == rows:
-        raise UnreadableError(f"has no text in the column {column!r}")
+        raise ContentError(f"has no text in the column {column!r}")
     yield "".join(documents)
     yield f"{SEPARATOR}{unusable}"
 
@@ -73,7 +80,27 @@ def _pyarrow() -> Any:
     return pyarrow
 
 
-SHARD_READERS: Final[dict[str, Callable[[BinaryIO, str, str], Iterator[str]]]] = {
-    "parquet-shard": read_parquet_shard,
-    "jsonl-shard": read_jsonl_shard,
+def _with_verdict(read: Reader, file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
+    try:
+        yield from read(file, encoding, column)
+    except ContentError as error:
+        yield f"{SEPARATOR}{error}"
+    except Exception as error:
+        if not _is_damage(cause := error.__cause__ or error):
+            raise
+        yield f"{SEPARATOR}is damaged: {str(cause)[:200]!a}"
+
+
+def _is_damage(error: BaseException) -> bool:
+    """Members must agree on what they skip, so any doubt counts as this machine's problem."""
+    if _RESOURCES.search(str(error)):
+        return False
+    if isinstance(error, OSError):
+        return error.errno is None  # from a decoder, and not from the system
+    return isinstance(error, EOFError | ValueError | zlib.error)
+
+
+SHARD_READERS: Final[dict[str, Reader]] = {
+    "parquet-shard": partial(_with_verdict, read_parquet_shard),
+    "jsonl-shard": partial(_with_verdict, read_jsonl_shard),
 }

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from murmura.protocols.run.shard_list import format_of
+from murmura.swarm.data.errors import ContentError
 from murmura.swarm.data.parser_process import Parser
 from murmura.swarm.data.shard_readers import SEPARATOR
 from murmura.swarm.state.files import replacing, write_all
@@ -37,6 +38,8 @@ def extract(
     ):
         for piece in pieces:
             if piece.startswith(SEPARATOR):
+                if not piece[1:].isdecimal():
+                    raise ContentError(piece[1:])
                 unusable = int(piece[1:])
                 continue
             raw = piece.encode()

@@ -1,6 +1,6 @@
 """Fetches shards and tokenizes blocks in the background, ahead of the positions that a node trains.
 
-A failure is reported and retried for as long as it lasts. No position is ever replaced by another.
+A failure is reported and retried for as long as it lasts. Only a shard that no member can read is replaced.
 """
 
 from __future__ import annotations
@@ -8,19 +8,22 @@ from __future__ import annotations
 import itertools
 import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias, TypeVar
 
 import trio
 
 from murmura.protocols.run.files import NamedFile
+from murmura.protocols.shown import counted
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.shards.cache import CacheFullError
 from murmura.swarm.data.shards.lookahead import Download, downloads, expected_blocks
 from murmura.swarm.data.shards.opening import Opening
 from murmura.swarm.data.shards.order import Block
 from murmura.swarm.data.shards.packing import Tokens
-from murmura.swarm.data.shards.store import UnavailableError
+from murmura.swarm.data.shards.store import UnavailableError, UnreadableShardError
 from murmura.swarm.data.shards.text import ShardedText
 
 log = logging.getLogger(__name__)
@@ -29,6 +32,7 @@ _RETRY_S: Final = 2.0
 _RETRY_MAX_S: Final = 60.0
 _SPOT_PAIRS_MAX: Final = 8
 """Each may need two further blocks."""
+_NAMED_MAX: Final = 3
 _LEFT_OUT_SHARE: Final = 0.15
 _LEFT_OUT_TOKENS: Final = 1 << 20
 """The operator is warned beyond both of these."""
@@ -158,14 +162,10 @@ class Feed:
     @property
     def warnings(self) -> tuple[str, ...]:
         text = self._text
-        if not text or text.tokens_left_out < max(
-            _LEFT_OUT_TOKENS, _LEFT_OUT_SHARE * text.tokens_read
-        ):
-            return ()
-        share = text.tokens_left_out / text.tokens_read
         return (
-            f"the shards have more tokens than data.tokens_per_mb allows for, so {share:.0%} of"
-            " those read here were left out of their pass",
+            tuple(filter(None, (_unreadable_warning(text), _left_out_warning(text))))
+            if text
+            else ()
         )
 
     def detail(self) -> dict[str, Any]:
@@ -178,6 +178,7 @@ class Feed:
             "tokens_read": text.tokens_read,
             "tokens_left_out": text.tokens_left_out,
             "rows_without_text": text.store.unusable_rows,
+            "unreadable": len(text.store.unreadable),
             "wait_seconds": round(self._waited_s, 3),
         }
 
@@ -190,9 +191,7 @@ class Feed:
         text.store.is_stopped = False
         try:
             while opening.missing:
-                shard = opening.missing[0].shard
-                await self.retrying("shard", lambda: self._fetch(text, shard, ()))  # noqa: B023
-                await self.retrying("tokens", lambda: in_thread(opening.advance))
+                await self.retrying("shard", partial(self._advance, opening))
             self._text = text
             self._notify()
             async with trio.open_nursery() as nursery:
@@ -200,6 +199,13 @@ class Feed:
                 await self._download(text)
         finally:
             text.store.is_stopped = True
+
+    def shards_in_use(self) -> set[str]:
+        """Return the hashes of the shards that training would fetch again at once."""
+        if (text := self._text) is None:
+            return set()
+        current = downloads(text.order, self._wanted, text.__contains__, end=0)
+        return {text.store.shards[text.store.source_of(item.shard)].sha256 for item in current}
 
     def give_up(self) -> None:
         """Let `opened` fail with the current problem."""
@@ -238,11 +244,20 @@ class Feed:
         self._changed.set()
         self._changed = trio.Event()
 
+    async def _advance(self, opening: Opening) -> None:
+        with suppress(UnreadableShardError):  # `advance` passes over it
+            await self._fetch(opening.text, opening.missing[0].shard, ())
+        await in_thread(opening.advance)
+
     async def _tokenize(self, text: ShardedText) -> None:
         async def load_next() -> bool:
             for block in self._wanted:
                 if block not in text and text.store.has(block.shard):
-                    await in_thread(text.load, block)
+                    try:
+                        await in_thread(text.load, block)
+                    except DataError:
+                        if text.store.has(block.shard):
+                            raise  # otherwise its text was deleted, and `_download` takes over
                     return True
             return False
 
@@ -263,7 +278,7 @@ class Feed:
             if (download := next(filter(is_due, every), None)) is None:
                 return False
             try:
-                await self._fetch(text, download.shard, download.keep)
+                await self._fetch(text, download.shard, download.keep, is_early=download.is_early)
             except CacheFullError:
                 if not download.is_early:
                     raise
@@ -272,10 +287,17 @@ class Feed:
 
         await self._keep_working("shard", fetch_next)
 
-    async def _fetch(self, text: ShardedText, shard: int, keep: Collection[int]) -> None:
+    async def _fetch(
+        self, text: ShardedText, shard: int, keep: Collection[int], *, is_early: bool = False
+    ) -> None:
         assert self._from_members is not None
         async with self._fetching:
-            await _fetch(text, shard, keep, self._from_members)
+            known = text.store.unreadable
+            try:
+                await _fetch(text, shard, keep, self._from_members, is_early=is_early)
+            finally:
+                for new in text.store.unreadable.keys() - known:
+                    log.warning("all members skip a shard: %s", text.store.unreadable[new])
 
     async def _keep_working(self, topic: str, work: Callable[[], Awaitable[bool]]) -> None:
         """`work` chooses its task again on each attempt, and returns False if there is none."""
@@ -288,20 +310,48 @@ class Feed:
 
 
 async def _fetch(
-    text: ShardedText, shard: int, keep: Collection[int], from_members: FromMembers
+    text: ShardedText,
+    shard: int,
+    keep: Collection[int],
+    from_members: FromMembers,
+    *,
+    is_early: bool,
 ) -> None:
     """Members are asked last, because their upload bandwidth is needed for training."""
     store = text.store
-    try:
-        await in_thread(store.fetch, shard, keep)
-    except UnavailableError as unavailable:
-        path = await in_thread(store.reserve, shard, keep)
+    downloaded = None
+    while True:
         try:
-            await from_members(store.shards[shard], path)
-        except DataError as error:
-            raise UnavailableError(f"{unavailable}; {error}") from error
-        store.downloaded_bytes += store.shards[shard].byte_count
-        await in_thread(store.fetch, shard, keep)
+            await in_thread(partial(store.fetch, shard, keep, is_early=is_early))
+        except UnavailableError as unavailable:
+            if (source := store.source_of(shard)) == downloaded:
+                raise
+            path = await in_thread(partial(store.reserve, source, keep, is_early=is_early))
+            try:
+                await from_members(store.shards[source], path)
+            except DataError as error:
+                raise UnavailableError(f"{unavailable}; {error}") from error
+            store.downloaded_bytes += store.shards[source].byte_count
+            downloaded = source
+        else:
+            return
+
+
+def _unreadable_warning(text: ShardedText) -> str:
+    if not (unreadable := text.store.unreadable):
+        return ""
+    named = "; ".join(itertools.islice(unreadable.values(), _NAMED_MAX))
+    return f"all members skip {counted(len(unreadable), 'shard')}, and repeat other text instead: {named}"
+
+
+def _left_out_warning(text: ShardedText) -> str:
+    if text.tokens_left_out < max(_LEFT_OUT_TOKENS, _LEFT_OUT_SHARE * text.tokens_read):
+        return ""
+    share = text.tokens_left_out / text.tokens_read
+    return (
+        f"the shards have more tokens than data.tokens_per_mb allows for, so {share:.0%} of"
+        " those read here were left out of their pass"
+    )
 
 
 async def in_thread(function: Callable[..., T], *arguments: object) -> T:

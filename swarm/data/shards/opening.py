@@ -7,6 +7,7 @@ import shutil
 import tempfile
 import weakref
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -28,7 +29,7 @@ from murmura.swarm.data.shards.extraction import read_parts
 from murmura.swarm.data.shards.hub import HubDataset
 from murmura.swarm.data.shards.order import Order
 from murmura.swarm.data.shards.packing import Tokens
-from murmura.swarm.data.shards.store import Sources, Store
+from murmura.swarm.data.shards.store import Sources, Store, UnreadableShardError
 from murmura.swarm.data.shards.text import ShardedText
 from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.state.files import replacing, write_all
@@ -142,6 +143,7 @@ class Opening:
         folder: Path,
         *,
         cache_bytes: int,
+        reserved_bytes: int = 0,
     ) -> None:
         from murmura.swarm.huggingface.opening import check_model  # loads torch
 
@@ -150,9 +152,16 @@ class Opening:
         assert isinstance(model, HuggingFaceSpec)
         self._data, self._path = data, folder / _VALIDATION
         self._encoder = encoder = TokenEncoder(model, load_tokenizer(check_model(model)), None)
-        order = Order(shards, data, context=model.context, seed=run.seed)
+        validation, self._skipped = _stored_validation(self._path)
+        self._new_order = partial(Order, shards, data, context=model.context, seed=run.seed)
+        order = self._new_order(unreadable=self._skipped)
         try:
-            store = Store(shards, sources, Cache(folder / FOLDER, cache_bytes), column=data.column)
+            store = Store(
+                shards,
+                sources,
+                Cache(folder / FOLDER, cache_bytes, reserved_bytes),
+                column=data.column,
+            )
         except OSError as error:
             raise DataError(f"cannot store the run's shards: {error.strerror}") from error
         self.text = ShardedText(
@@ -160,17 +169,20 @@ class Opening:
             context=model.context,
             seed=run.seed,
         )
-        with suppress(OSError, SafetensorError, KeyError):
-            stored = load_file(self._path)
-            self.text.validation = np.split(stored["tokens"], stored["ends"][:-1])
+        self.text.validation = validation
         self._rows: list[Tokens] = []
         self.missing = [] if self.text.validation else list(order.validation)
         """The validation blocks that are not read yet."""
+        self._allow_substitutes()
 
     def advance(self) -> None:
         """Read the next missing block."""
         block, text = self.missing[0], self.text
-        rows = text.tokenize(block)
+        try:
+            rows = text.tokenize(block)
+        except UnreadableShardError:
+            self._skip(block.shard)
+            return
         try:
             if not self._rows:
                 self._check_tokenizer(text.store.text_path(block.shard))
@@ -181,10 +193,27 @@ class Opening:
             raise DataError(f"cannot store the validation rows: {error.strerror}") from error
         self._rows += rows
         del self.missing[0]
+        self._allow_substitutes()
 
     def finish(self) -> None:
         while self.missing:
             self.advance()
+
+    def _skip(self, shard: int) -> None:
+        """Take the validation rows from the next shard. Every member does so before it trains."""
+        text = self.text
+        read = len(text.order.validation) - len(self.missing)
+        try:
+            text.order = self._new_order(unreadable={*self._skipped, shard})
+        except DataError as error:
+            raise DataError(f"{error}: {text.store.unreadable[shard]}") from error
+        self._skipped.add(shard)
+        self.missing = list(text.order.validation[read:])
+
+    def _allow_substitutes(self) -> None:
+        """Not for validation, whose rows must never be trained on."""
+        if not self.missing:
+            self.text.store.substitutes = self.text.order.substitutes
 
     def _check_tokenizer(self, text_path: Path) -> None:
         if self._data.tokens_sha256 not in ("", tokens_digest(self._encoder, text_path)):
@@ -197,5 +226,19 @@ class Opening:
     def _save_validation(self) -> None:
         rows = self.text.validation
         ends = np.cumsum([len(row) for row in rows])
+        skipped = np.array(sorted(self._skipped), np.int64)
         with replacing(self._path) as file:
-            write_all(file, save({"tokens": np.concatenate(rows), "ends": ends}))
+            write_all(
+                file, save({"tokens": np.concatenate(rows), "ends": ends, "skipped": skipped})
+            )
+
+
+def _stored_validation(path: Path) -> tuple[list[Tokens], set[int]]:
+    """Return the rows, if any, and the unreadable shards that were passed over for them."""
+    try:
+        stored = load_file(path)
+        return np.split(stored["tokens"], stored["ends"][:-1]), set(
+            map(int, stored.get("skipped", ()))
+        )
+    except (OSError, SafetensorError, KeyError):
+        return [], set()

@@ -6,12 +6,13 @@ Nobody knows a shard's tokens before reading it, so each is allotted rows by its
   - A window shuffles its blocks, and then the rows within each *group* of blocks.
 So each row has one position per pass, and consecutive positions need few shards and blocks.
 The validation rows are at the start of the first shards, and are in no pass.
+An unreadable shard keeps its positions, because nobody knows of it beforehand. Another fills them.
 """
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -61,10 +62,20 @@ def first_shards(count: int) -> NDArray[np.intp]:
 
 
 class Order:
-    """Raises DataError if the corpus is too small, or its shards are too large."""
+    """Raises DataError if the corpus is too small, or its shards are too large.
+
+    Args:
+      unreadable: shards that give no validation rows.
+    """
 
     def __init__(
-        self, shards: Sequence[NamedFile], data: ShardsSpec, *, context: int, seed: int
+        self,
+        shards: Sequence[NamedFile],
+        data: ShardsSpec,
+        *,
+        context: int,
+        seed: int,
+        unreadable: Collection[int] = (),
     ) -> None:
         self._mix, self._seed = data.mix, seed
         self._block_rows = max(1, BLOCK_TOKENS // context)
@@ -78,7 +89,9 @@ class Order:
                 f" and {data.held_out_sequences:,} are needed for validation"
             )
         self._training_rows = np.array(self.shard_rows, np.int64)
-        self.validation = tuple(self._hold_out(data.held_out_sequences))
+        self.validation = tuple(self._hold_out(data.held_out_sequences, unreadable))
+        if self._training_rows.sum() != self.pass_rows:
+            raise DataError("the corpus has too little readable text")
         self.windows_per_pass = -(-int(np.count_nonzero(self._training_rows)) // data.mix)
         self._pass = functools.lru_cache(maxsize=4)(self._new_pass)
         self._window = functools.lru_cache(maxsize=8)(self._new_window)
@@ -111,8 +124,28 @@ class Order:
         number, index = divmod(window, self.windows_per_pass)
         return number * self.pass_rows + int(self._pass(number)[1][index])
 
-    def _hold_out(self, missing: int) -> Iterator[Block]:
+    def substitutes(self, shard: int) -> Iterator[int]:
+        """Yield the shards that may fill an unreadable one's positions. The first readable one does.
+
+        Much smaller shards come last, since their text would be repeated often.
+        """
+        rows, shards = self._training_rows, first_shards(len(self.shard_rows))
+        others = np.roll(shards, -int(np.argmax(shards == shard)))[1:]
+        others = others[rows[others] > 0]
+        shortfall = np.maximum(0, rows[shard] // 2 - rows[others])
+        return map(int, others[np.argsort(shortfall, kind="stable")])
+
+    def moved(self, block: Block, shard: int) -> Block:
+        """Return the training rows of a substitute that replace a block. They may be fewer."""
+        available = int(self._training_rows[shard])
+        rows = min(block.rows, available)
+        offset = min((block.shard + block.first) % available, available - rows)
+        return Block(shard, self.shard_rows[shard] - available + offset, rows, block.window)
+
+    def _hold_out(self, missing: int, unreadable: Collection[int]) -> Iterator[Block]:
         for shard in map(int, first_shards(len(self.shard_rows))):
+            if shard in unreadable:
+                continue
             if not (rows := min(missing, self.shard_rows[shard])):
                 return
             for first in range(0, rows, self._block_rows):

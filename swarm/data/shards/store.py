@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from murmura.protocols.run.files import NamedFile
-from murmura.swarm.data.errors import DataError, UnreadableError
+from murmura.swarm.data.errors import ContentError, DataError, UnreadableError
 from murmura.swarm.data.shards.cache import SHARD, TEXT, Cache
 from murmura.swarm.data.shards.directory import sha256_of
 from murmura.swarm.data.shards.extraction import extract
@@ -26,6 +26,10 @@ _FROM_HUB: Final = ".hub"
 
 class UnavailableError(DataError):
     """No source has an intact copy of a shard. The message lists what each one lacks."""
+
+
+class UnreadableShardError(DataError):
+    """An intact copy of a shard has no readable text, and no other shard replaces it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,9 +55,18 @@ class Store:
         self._lock = threading.RLock()
         self.downloaded_bytes = 0
         self.unusable_rows = 0
+        self.unreadable: dict[int, str] = {}
+        """Shard -> what is wrong with it. Replaced on every change, for other threads."""
+        self.substitutes: Callable[[int], Iterable[int]] = lambda shard: ()
+        """See `Order.substitutes`."""
+        self._replaced: dict[int, int] = {}
+
+    def source_of(self, shard: int) -> int:
+        """Return the shard whose text is used for this one, as far as is known, without blocking."""
+        return self._replaced.get(shard, shard)
 
     def text_path(self, shard: int) -> Path:
-        return self.cache.path(self.shards[shard].sha256, TEXT)
+        return self.cache.path(self.shards[self.source_of(shard)].sha256, TEXT)
 
     def has(self, shard: int) -> bool:
         """Tell whether a shard's text is cached, without blocking."""
@@ -63,25 +76,51 @@ class Store:
         """Return where a shard may be on this machine, without blocking."""
         return copy_paths(self._by_hash.get(sha256), self.cache.folder, self._sources)
 
-    def fetch(self, shard: int, keep: Collection[int]) -> Path:
-        """Return the path of a shard's text, keeping those of some others. Raises DataError."""
+    def fetch(self, shard: int, keep: Collection[int], *, is_early: bool = False) -> Path:
+        """Return the path of a shard's text, keeping those of some others. Raises DataError.
+
+        Args:
+          is_early: it is not needed yet, and must leave the room for checkpoints free.
+        """
+        with self._lock:
+            while True:
+                source = self._choose_source(shard)
+                try:
+                    return self._extracted(source, keep, is_early=is_early)
+                except ContentError as error:
+                    problem = f"the shard {self.shards[source].name} {error}"
+                    self.unreadable = self.unreadable | {source: problem}
+
+    def _choose_source(self, shard: int) -> int:
+        if self.source_of(shard) in self.unreadable:
+            readable = (other for other in self.substitutes(shard) if other not in self.unreadable)
+            if (source := next(readable, None)) is None:
+                raise UnreadableShardError(f"{self.unreadable[shard]}, and no other can replace it")
+            self._replaced[shard] = source
+        return self.source_of(shard)
+
+    def _extracted(self, shard: int, keep: Collection[int], *, is_early: bool) -> Path:
+        """Raises ContentError and DataError."""
         file, target = self.shards[shard], self.text_path(shard)
         with self._writing(shard):
             self.cache.record(target)
             if target in self.cache:
                 return target
-            source = self._verified_copy(shard, keep)
+            source = self._verified_copy(shard, keep, is_early=is_early)
             kept = {source, *map(self.text_path, keep)}
 
             def growing(size: int) -> None:
                 self._check_running()
-                self.cache.make_room(size, kept, written=size)
+                self.cache.make_room(size, kept, written=size, is_early=is_early)
 
             try:
                 unusable = extract(
                     source, target, name=file.name, column=self._column, growing=growing
                 )
             except UnreadableError as error:
+                # The copy may have changed while it was read.
+                if isinstance(error, ContentError) and not _fault(source, file):
+                    raise
                 raise DataError(f"the shard {file.name} {error}") from error
         self.unusable_rows += unusable
         if unusable:
@@ -89,7 +128,7 @@ class Store:
         log.info("shard ready: name=%s", file.name)
         return target
 
-    def reserve(self, shard: int, keep: Collection[int]) -> Path:
+    def reserve(self, shard: int, keep: Collection[int], *, is_early: bool = False) -> Path:
         """Return where a download belongs, with room for it. Raises DataError."""
         file = self.shards[shard]
         if file.byte_count > self._sources.download_bytes_max:
@@ -98,10 +137,10 @@ class Store:
                 " `murmura run --fetch-max-mb N` allows that"
             )
         with self._writing(shard):
-            self.cache.make_room(file.byte_count, set(map(self.text_path, keep)))
+            self.cache.make_room(file.byte_count, set(map(self.text_path, keep)), is_early=is_early)
         return self.cache.path(file.sha256, SHARD)
 
-    def _verified_copy(self, shard: int, keep: Collection[int]) -> Path:
+    def _verified_copy(self, shard: int, keep: Collection[int], *, is_early: bool) -> Path:
         file, problems = self.shards[shard], []
         download, *own = self.copies_of(file.sha256)
         if not _fault(download, file):
@@ -114,7 +153,7 @@ class Store:
             if path.exists():
                 log.warning("own copy not used: %s", problems[-1])
         if self._sources.hub is not None:
-            self.reserve(shard, keep)
+            self.reserve(shard, keep, is_early=is_early)
             try:
                 return self._download(self._sources.hub, file).replace(download)
             except DataError as error:
@@ -147,6 +186,7 @@ class Store:
         with self._lock:
             try:
                 try:
+                    self.cache.refresh()
                     self.cache.record(*paths)
                     yield
                 finally:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -21,11 +22,13 @@ from murmura.swarm.data.shards.extraction import read_parts
 from murmura.swarm.data.shards.hub import HubDataset
 from murmura.swarm.data.shards.opening import encode_documents, tokens_digest
 from murmura.swarm.data.shards.order import first_shards, rows_of
-from murmura.swarm.data.shards.store import Sources, Store
+from murmura.swarm.data.shards.store import Sources, Store, UnreadableShardError
 
 _SAMPLED_SHARDS: Final = 4
 _SAMPLED_BYTES: Final = 128 << 20
 """Limits on the sample. It has one shard of each format in any case."""
+_UNREADABLE_MAX: Final = 32
+"""Per format. So many suggest a wrong column, and the rest of the corpus is not downloaded."""
 _PARTS: Final = 32
 _PART_BYTES: Final = 16 << 10
 """What is tokenized of each sampled shard."""
@@ -55,6 +58,8 @@ class ShardSurvey:
     """In the sampled shards."""
     cache_bytes: int
     """What a node needs at least, if it downloads the shards."""
+    unreadable: tuple[str, ...] = ()
+    """What is wrong with each shard that the sample passed over."""
 
 
 def locate_shards(place: str, subset: str) -> Located | None:
@@ -90,11 +95,11 @@ def survey_shards(
     shards, hub = corpus.hashed(), corpus.hub
     if len(list_of(shards)) > SHARD_LIST_BYTES_MAX:
         raise DataError(f"{len(shards):,} shards are too many: merge them, or choose a subset")
-    sample = _sample(shards)
     sizes, texts, tokens = Counter[str](), Counter[str](), Counter[str]()  # by format
     with tempfile.TemporaryDirectory(prefix="murmura-survey-") as folder:
         sources = Sources(own=None if hub else root_of(corpus.pattern), hub=hub)
         store = Store(shards, sources, Cache(Path(folder), 1 << 62), column=column)
+        sample = _sample(store)
         for index in sample:
             shard, path = shards[index], store.fetch(index, ())
             sizes[format_of(shard.name)] += shard.byte_count
@@ -102,6 +107,8 @@ def survey_shards(
             texts[format_of(shard.name)] += path.stat().st_size
         digest = tokens_digest(encoder, store.text_path(sample[0]))
     largest = max(shard.byte_count for shard in shards)
+    for shard in shards:
+        sizes.setdefault(format_of(shard.name), 1)  # a format without any readable shard
     longest = max(s.byte_count * texts[f] // sizes[f] for s in shards for f in [format_of(s.name)])
     data = ShardsSpec(
         kind="shards",
@@ -122,21 +129,41 @@ def survey_shards(
         sampled=len(sample),
         unusable_rows=store.unusable_rows,
         cache_bytes=largest + longest * min(data.mix, len(shards)),
+        unreadable=tuple(store.unreadable.values()),
     )
 
 
-def _sample(shards: Sequence[NamedFile]) -> list[int]:
-    """It starts with the first validation shard."""
+def _sample(store: Store) -> list[int]:
+    """Fetch readable shards, starting with the first validation shard. Raises DataError."""
     chosen: list[int] = []
     formats, size = set(), 0
-    for index in map(int, first_shards(len(shards))):
-        shard = shards[index]
+    for index in map(int, first_shards(len(store.shards))):
+        shard, form = store.shards[index], format_of(store.shards[index].name)
         fits = len(chosen) < _SAMPLED_SHARDS and size + shard.byte_count <= _SAMPLED_BYTES
-        if fits or format_of(shard.name) not in formats:
+        if form in formats and (not fits or _is_exhausted(store, form)):
+            continue
+        if _is_exhausted(store, form):
+            raise _nothing_readable(store)
+        with suppress(UnreadableShardError):
+            store.fetch(index, ())
             chosen.append(index)
-            formats.add(format_of(shard.name))
+            formats.add(form)
             size += shard.byte_count
+    if not chosen:
+        raise _nothing_readable(store)
     return chosen
+
+
+def _is_exhausted(store: Store, form: str) -> bool:
+    """Tell whether too many shards of a format were unreadable to try another."""
+    failed = (store.shards[index] for index in store.unreadable)
+    sizes = [shard.byte_count for shard in failed if format_of(shard.name) == form]
+    return len(sizes) >= _UNREADABLE_MAX or (len(sizes) > 1 and sum(sizes) > _SAMPLED_BYTES)
+
+
+def _nothing_readable(store: Store) -> DataError:
+    *others, last = store.unreadable.values()
+    return DataError(f"{last}, and {len(others)} more cannot be read either" if others else last)
 
 
 def _estimate_tokens(encoder: TokenEncoder, path: Path) -> int:

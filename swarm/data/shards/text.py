@@ -97,10 +97,17 @@ class ShardedText:
 
     def tokenize(self, block: Block) -> list[Tokens]:
         """Raises DataError."""
+        store, shard = self.store, block.shard
+        if not (store.has(shard) and store.text_path(shard).exists()):
+            store.fetch(shard, self.order.shards_in(max(0, block.window)))
+        if (source := store.source_of(shard)) == shard:
+            return self._read(block)
+        rows = self._read(self.order.moved(block, source))
+        return [rows[index % len(rows)] for index in range(block.rows)]
+
+    def _read(self, block: Block) -> list[Tokens]:
         order, room = self.order, block.rows * self.context
         path = self.store.text_path(block.shard)
-        if not (self.store.has(block.shard) and path.exists()):
-            self.store.fetch(block.shard, order.shards_in(max(0, block.window)))
         parts, count = range(block.first, block.first + block.rows), order.shard_rows[block.shard]
         try:
             tokens = self._encode(read_parts(path, parts, count, bytes_max=room * TOKEN_BYTES_MAX))

@@ -13,6 +13,7 @@ from murmura.swarm.data.shards.feed import Feed
 from murmura.swarm.data.shards.opening import Opening, open_shards, stored_list
 from murmura.swarm.data.shards.store import Sources
 from murmura.swarm.huggingface.tokenizer import load_tokenizer
+from tests.patience import PATIENCE_S
 from tests.swarm.data.shards.corpora import documents, new_run, write_corpus, write_tokenizer
 
 pytestmark = pytest.mark.slow
@@ -122,6 +123,27 @@ def test_a_missing_shard_is_reported_and_awaited(run, corpus, tmp_path):
         assert await feed.at_hand([(position, position)]) == ((position, position),)
 
     feeding(run, tmp_path, members, wait)
+
+
+def test_a_deleted_cache_is_filled_again_from_members(run, corpus, tmp_path):
+    members = Members(corpus)
+
+    async def read(feed, text):
+        feed.expect([range(1)], end=1)
+        await feed.ready([0])
+        shard = text.order.locate(0)[0].shard
+        assert text.store.shards[shard].sha256 in feed.shards_in_use()
+        await until(lambda: all(map(text.store.has, text.order.shards_in(0))))
+        shutil.rmtree(tmp_path / "shards")
+        second_pass = range(text.order.pass_rows, 2 * text.order.pass_rows)
+        with trio.fail_after(PATIENCE_S):
+            await feed.ready(
+                [next(at for at in second_pass if text.order.locate(at)[0].shard == shard)]
+            )
+        assert members.sent.count(text.store.shards[shard].name) == 2
+        assert not feed.problems
+
+    feeding(run, tmp_path, members, read)
 
 
 def test_a_cache_below_one_window_is_reported(run, corpus, tmp_path):

@@ -6,6 +6,7 @@ from benchmarks.pretraining.local_hub import COMMIT, NAME, published_hashes
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.shards.cache import Cache, CacheFullError
 from murmura.swarm.data.shards.directory import hashed, shard_paths
+from murmura.swarm.data.shards.extraction import extract
 from murmura.swarm.data.shards.hub import HubDataset
 from murmura.swarm.data.shards.store import Sources, Store, UnavailableError
 from tests.swarm.data.shards.corpora import documents, write_corpus, write_shard
@@ -39,7 +40,21 @@ def test_a_shard_that_was_published_truncated_is_an_error(tmp_path, ending):
     store = store_of(path.parent, own=path.parent)
     with pytest.raises(DataError, match=f"the shard a.{ending} (is damaged|cannot be read)"):
         store.fetch(0, ())
+    assert list(store.unreadable) == [0]
     assert not list((tmp_path / "cache").iterdir())
+
+
+def test_a_copy_that_changes_while_it_is_read_is_not_skipped(tmp_path, monkeypatch):
+    def truncating(source, *arguments, **options):
+        source.write_bytes(b"{")
+        return extract(source, *arguments, **options)
+
+    monkeypatch.setattr("murmura.swarm.data.shards.store.extract", truncating)
+    folder = write_corpus(tmp_path / "c", 1)
+    store = store_of(folder, own=folder)
+    with pytest.raises(DataError, match="has no text"):
+        store.fetch(0, ())
+    assert not store.unreadable
 
 
 def test_a_text_cannot_grow_beyond_the_cache(tmp_path):

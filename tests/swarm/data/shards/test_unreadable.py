@@ -1,0 +1,102 @@
+"""All members skip the same shards, and only those that no machine can read."""
+
+import errno
+import io
+from dataclasses import replace
+
+import pytest
+
+from murmura.node.errors import NodeError
+from murmura.swarm.data import shard_readers
+from murmura.swarm.data.errors import DataError, ParserUnavailableError, UnreadableError
+from murmura.swarm.data.shards.opening import Opening, open_shards
+from murmura.swarm.data.shards.order import Block, Order, first_shards
+from murmura.swarm.data.shards.store import Sources
+from tests.swarm.data.shards.corpora import (
+    listed,
+    new_run,
+    pa,
+    spec,
+    write_corpus,
+    write_shard,
+    write_tokenizer,
+)
+from tests.swarm.data.shards.test_feed import Members, feeding, one_pass
+
+SHARDS = 6
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        MemoryError(),
+        OSError(errno.EIO, "Input/output error"),
+        OSError("ZSTD decompress failed: Allocation error"),
+        pa.ArrowMemoryError("failed"),
+        pa.ArrowNotImplementedError("Support for codec 'lzo' not built"),
+        ParserUnavailableError("needs pyarrow"),
+    ],
+)
+def test_a_failure_of_this_machine_is_no_verdict(monkeypatch, error):
+    def fail(*arguments, **options):
+        raise error
+
+    monkeypatch.setattr(pa.parquet, "ParquetFile", fail)
+    with pytest.raises((MemoryError, OSError, UnreadableError)):
+        next(shard_readers.SHARD_READERS["parquet-shard"](io.BytesIO(), "", "text"))
+
+
+def test_a_substitute_is_not_much_smaller_and_gives_no_validation_rows():
+    order = Order(listed([100, 3, 90, 20]), spec(held_out_sequences=2), context=1, seed=0)
+    assert list(order.substitutes(0)) == [2, 3, 1]
+    (held,) = order.validation
+    for first in range(100):
+        moved = order.moved(Block(0, first, 30, 0), held.shard)
+        assert 2 <= moved.first < moved.first + moved.rows <= order.shard_rows[held.shard]
+
+
+@pytest.fixture(scope="module")
+def tokenizer(tmp_path_factory):
+    return write_tokenizer(tmp_path_factory.mktemp("unreadable") / "tokenizer")
+
+
+@pytest.fixture
+def corpus(tmp_path, monkeypatch):
+    monkeypatch.setenv("MURMURA_STATE_DIR", str(tmp_path / "state"))
+    return write_corpus(tmp_path / "corpus", SHARDS, "jsonl.gz")
+
+
+@pytest.mark.slow
+def test_members_agree_whichever_shard_they_meet_first(corpus, tokenizer, tmp_path):
+    paths = [corpus / f"part-{shard}.jsonl.gz" for shard in first_shards(SHARDS)]
+    for path in paths[0], paths[3]:  # the first would give the validation rows
+        path.write_bytes(path.read_bytes()[:-40])
+    write_shard(paths[2], [])
+    _, run = new_run(corpus, tokenizer)
+    run = replace(run, data=replace(run.data, mix=1))
+
+    async def read(feed, text):
+        rows = await one_pass(feed, text, cache_bytes=10**8)
+        assert not feed.problems
+        assert all(paths[index].name in feed.warnings[0] for index in (0, 2, 3))
+        return [tuple(row) for row in rows]
+
+    rows = feeding(run, tmp_path, Members(corpus), read)
+    other = open_shards(run)
+    restarted = Opening(run, other.store.shards, Sources(own=corpus), tmp_path, cache_bytes=10**8)
+    count = other.order.pass_rows
+    for text in other, restarted.text:
+        backwards = text.rows(range(count)[::-1])
+        assert [tuple(row) for row in (*backwards[::-1], *text.validation)] == rows
+    assert len(rows) == count + run.data.held_out_sequences
+    assert set(rows[:count]).isdisjoint(rows[count:])
+    assert min(map(min, rows)) >= 0, "no row is a filler"
+
+
+@pytest.mark.slow
+def test_a_corpus_without_readable_text_is_refused(corpus, tokenizer):
+    _, run = new_run(corpus, tokenizer)
+    with pytest.raises(DataError, match=r"too little readable text: the shard part-.*'body'"):
+        open_shards(replace(run, data=replace(run.data, column="body")))
+    with pytest.raises((DataError, NodeError), match=r"part-.*'body', and 5 more"):
+        new_run(corpus, tokenizer, column="body")
