@@ -179,6 +179,8 @@ class RunContext:
     """The machine's display name, if it has one."""
     excludes: Callable[[PeerID], bool] = lambda peer: False
     """Whether a peer is banned, or is not on the run's allowlist."""
+    is_expelled: Callable[[PeerID], bool] = lambda peer: False
+    """Whether the run's owner has banned a peer."""
     files: GivenFiles = field(default_factory=GivenFiles)
     """The files that this node serves to members by hash."""
 
@@ -297,6 +299,40 @@ class Publishing(Protocol):
     async def set_published(self, *, published: bool) -> int:
         """Withdraw or publish, and return how many members confirm. Raises NotReadyError, OSError."""
         ...
+
+
+@runtime_checkable
+class StoresResults(Protocol):
+    """Additional interface of modes that store more than checkpoints."""
+
+    def unsaved(self) -> Mapping[str, str]:
+        """Return what a stop would lose now, each with the reason."""
+        ...
+
+
+class Duty(Protocol):
+    """A mode's work that needs no model and no torch. The node runs it while the mode does not run.
+
+    The methods are those of `Mode`, and the limits must be the mode's. It may also be `Publishing`.
+    """
+
+    @property
+    def limits(self) -> Limits: ...
+
+    @property
+    def problem(self) -> str:
+        """What needs the operator's attention; empty if nothing does."""
+        ...
+
+    def wire(self) -> Mapping[str, Endpoint]: ...
+
+    async def run(
+        self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None: ...
+
+    async def drain(self, deadline_s: float) -> None: ...
+
+    def detail(self) -> dict[str, Any]: ...
 
 
 class NotReadyError(Exception):

@@ -190,6 +190,8 @@ class ModeInfo:
     summary: str
     build: str
     """Hook, imported once the run is known: (RunContext) -> Mode."""
+    duty: str = ""
+    """Hook that must not import torch: (RunContext) -> swarm.mode.Duty. Empty if there is none."""
     shown: tuple[str, ...] = ()
     """The most important keys of the mode's section in `status --json`."""
     sends: str = "weights and model updates"

@@ -196,6 +196,7 @@ def run_virtually(main: Callable[..., Awaitable[T]], *args: Any, seed: int) -> T
     """`trio.run` with a virtual clock, a seeded scheduler and no threads."""
     with (
         mock.patch("trio.to_thread.run_sync", run_inline),
+        mock.patch("trio._path.run_sync", run_inline),
         # trio's hooks for a seeded scheduler, which pytest-trio uses too.
         mock.patch("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True),
         mock.patch("trio._core._run._r", random.Random(seed)),

@@ -11,6 +11,7 @@ import trio
 from murmura.node.assembly.amendments import Amendments, amendments_of
 from murmura.node.assembly.crediting import ask_members
 from murmura.node.assembly.generating import generation_commands
+from murmura.node.assembly.mode_duty import DutyService
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.recording import history_of
 from murmura.node.assembly.sharing import stop_warning
@@ -193,7 +194,9 @@ class _Commands:
             raise ControlError("bad-params", "published must be true or false")
         for member in self._node.services.members:
             service = member.service
-            if isinstance(service, TrainingService) and (mode := service.publishing()):
+            if isinstance(service, DutyService | TrainingService) and (
+                mode := service.publishing()
+            ):
                 try:
                     copies = await mode.set_published(published=published)
                 except NotReadyError as error:
@@ -204,7 +207,7 @@ class _Commands:
         raise ControlError(
             "not-now",
             "this node is not taking part in a run of routed experts",
-            "if it is paused, use `murmura resume`",
+            "see `murmura status`",
         )
 
     async def bans(self, params: Params) -> dict[str, Any]:

@@ -36,9 +36,6 @@ def what_leaves(run: RunSpec, config: NodeConfig, place: str, *, private: bool) 
 
 
 def _items(run: RunSpec, config: NodeConfig, place: str, *, private: bool) -> Iterator[str]:
-    if not (config.host or config.train):
-        yield "the run file and relayed traffic"
-        return
     data = place or ("your data" if run.has_own_data else "the run's data")
     if isinstance(run.data, DocumentsSpec | ShardsSpec) and (private or config.share_text):
         yield f"the full text of {data}"
@@ -46,7 +43,9 @@ def _items(run: RunSpec, config: NodeConfig, place: str, *, private: bool) -> It
         yield "the text that it downloads from members"
     if config.train:
         yield f"{info_of(run.mode).sends}, which can reveal the content of {data}"
-    else:
+    elif config.host:
         yield "the weights that it holds, and their results"
+    else:
+        yield "the run file and relayed traffic"
     if isinstance(run.model, HuggingFaceSpec):
         yield "the files of the base model"

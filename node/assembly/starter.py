@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from pkgutil import resolve_name
 from typing import Any, TypeAlias
 
 import trio
 
 from murmura.node.assembly.duties import Duties
+from murmura.node.assembly.mode_duty import DutyService, duty_of
 from murmura.node.assembly.node import Node
-from murmura.node.assembly.training import evidence_of
+from murmura.node.assembly.training import context_of, evidence_of
 from murmura.node.host.files import leave_deleted_folder
+from murmura.node.modes import info_of
 from murmura.node.run.begun import Begun
 from murmura.node.services import Service
 
@@ -43,6 +46,9 @@ class TrainingStarter:
             self._nursery.start_soon(node.services.keep_running, node.evidence)
         is_helper = not (node.config.host or node.config.train or node.pausing.embedded)
         if not is_helper:  # a helper has nothing to release, and works during a pause
+            if (hook := info_of(node.run.mode).duty) and duty_of(node) is None:
+                duty = DutyService(node, resolve_name(hook)(context_of(node)))
+                self._nursery.start_soon(node.services.keep_running, duty)
             await node.services.keep_running(Duties(node, until=node.pausing.may_train))
             node.pausing.training_begun = True
         node.lifecycle.needs_state(node.run.mode, "loading torch")

@@ -15,6 +15,7 @@ import trio
 
 from murmura.node.assembly.amendments import amendments_of
 from murmura.node.assembly.liveness import alive_problem
+from murmura.node.assembly.mode_duty import duty_of
 from murmura.node.assembly.node import Node
 from murmura.node.host.logs import utc_text
 from murmura.protocols.lifecycle import LifecycleState
@@ -84,6 +85,7 @@ def unhealthy_reasons(node: Node) -> list[str]:
     Used for status, exit codes and logs. The watchdog is less strict: see node.assembly.liveness.
     """
     progress, amendments = node.progress(), amendments_of(node)
+    holding = duty_of(node)
     reasons = [
         reason
         for reason in (
@@ -95,6 +97,7 @@ def unhealthy_reasons(node: Node) -> list[str]:
             node.checkpoints.problem,
             node.banning.problem,
             node.allowlist.problem,
+            holding.duty.problem if holding else None,
             amendments.problem if amendments else None,
         )
         if reason

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from murmura.node.assembly.helping import Helper, is_to_begin
+from murmura.node.assembly.mode_duty import duty_of, endpoints_of
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.phase_start import begins_phase
 from murmura.node.assembly.run_files import RunFiles
@@ -48,7 +49,6 @@ from murmura.protocols.replies import Hello
 from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec, ScriptExpertsSpec, TextSpec
 from murmura.protocols.validation import best_model_warnings
 from murmura.swarm.calls import Caller
-from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.huggingface.folder import is_gguf
@@ -61,6 +61,7 @@ from murmura.swarm.mode import (
     RemembersJudges,
     RunContext,
     StageMissingError,
+    StoresResults,
 )
 from murmura.swarm.mode_info import NodeOptions, merge_of
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
@@ -159,6 +160,7 @@ def context_of(node: Node, run: RunSpec | None = None) -> RunContext:
         contributions=node.ledger,
         name=node.config.name,
         excludes=lambda peer: node.banning.is_banned(peer) or node.allowlist.refuses(peer),
+        is_expelled=lambda peer: peer in node.allowlist.access.banned,
         files=node.given,
     )
 
@@ -199,14 +201,7 @@ class TrainingService:
         """Why the run's data is not read; the node then waits for the final model."""
         self._files = files or _files_of(node, mode.name)
         self._forecasts = forecasts(node.run)
-        self._endpoints = Endpoints(
-            node.host,
-            node.run.phase_id,
-            run_key=node.membership.run_key,
-            guard=node.guard,
-            rates=node.rates,
-            limits=mode.limits,
-        )
+        self._endpoints = endpoints_of(node, mode.limits)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         # Loads torch: this module is imported before READY.
@@ -257,6 +252,9 @@ class TrainingService:
                 if self._files.shards:
                     nursery.start_soon(self._files.shards.run)
                 await trio.to_thread.run_sync(node.checkpoints.best.restore)
+                if duty := duty_of(node):
+                    self._endpoints = duty.endpoints
+                    await duty.relieve()
                 await nursery.start(mode.run, resources)
                 nursery.start_soon(self._monitor)
                 nursery.start_soon(node.checkpoints.keep_retrying, mode.parts, resources.compute)
@@ -313,6 +311,8 @@ class TrainingService:
                 await self._node.overtime.cover(
                     partial(self._node.checkpoints.save_last, parts, compute)
                 )
+            if isinstance(self._mode, StoresResults):
+                self._node.checkpoints.lost.update(self._mode.unsaved())
 
     def progress(self) -> Progress:
         """Return the training progress in O(1)."""

@@ -58,8 +58,8 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
         yield f"sample     {label}{sample['prompt']} | {sample['text']} (step {sample['step']:,})"
     for line in section.get("own_data", ()):
         yield f"data       {line}"
-    if "own_expert" in section:
-        yield f"experts    {'; '.join(experts_of(section))}"
+    if "own_expert" in (holding := report["services"].get("holding", section)):
+        yield f"experts    {'; '.join(experts_of(holding))}"
     for warning in section.get("warnings", ()):
         yield f"warning    {warning}"
     yield f"members    {', '.join(who_is_here(report))}{_skew(network)}"

@@ -1,12 +1,13 @@
 """The experts of this node's run, for commands. They read the disk, whether the node runs or not.
 
-Only `StoredExperts.cards` works without torch.
+Only what needs an expert's weights loads torch.
 """
 
 from __future__ import annotations
 
 import functools
 import threading
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
@@ -16,6 +17,7 @@ from murmura.node.run.disk import stored_spec
 from murmura.node.run.last_run import last_run_of
 from murmura.node.stored.runs import amendments_of
 from murmura.protocols.amendments.amendment import Access
+from murmura.protocols.ids import PeerID
 from murmura.protocols.routed.card import Card, by_name
 from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec
 from murmura.swarm.routed.info import MODE
@@ -53,7 +55,8 @@ class StoredExperts:
         """Return the experts by name. A ban applies even if the node has not run since."""
         amendments = amendments_of(self.folder, self.run.run_id)
         access = amendments.newest().access if amendments else Access()
-        return by_name([card for card in self._store.cards() if not access.refuses(card.author)])
+        stored = (card for card in self._store.cards() if self._store.path(card).is_file())
+        return by_name([card for card in stored if not access.refuses(card.author)])
 
     @functools.cached_property
     def format(self) -> PayloadFormat:
@@ -87,3 +90,21 @@ class StoredExperts:
         module.eval().to(find_device(device))
         model = writer_of(module, Path(run.model.folder), chat=run.data.chat)
         return Library(replace(model, run=run.name), self.experts)
+
+
+def authors(folder: Path, *, withdrawn: bool) -> list[PeerID]:
+    """Return the authors of the experts in a run's directory, or those of its withdrawals."""
+    return [card.author for card in ExpertStore(folder).cards() if card.is_withdrawal == withdrawn]
+
+
+def removed_experts(folder: Path, *, old: Access, new: Access) -> Iterator[str]:
+    """Yield a sentence for each stored expert that members stop using."""
+    store = ExpertStore(folder)
+    for name, card in by_name(store.cards() + store.aside()).items():
+        if card.author in new.banned and card.author not in old.banned:
+            yield f"All members delete the expert {name}, because its author is banned."
+        elif new.refuses(card.author) and not old.refuses(card.author):
+            yield (
+                f"All members stop using the expert {name}, because its author is not on the"
+                f" allowlist. `murmura amend --allow {card.author}` restores it."
+            )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections import Counter
 from collections.abc import Collection
@@ -71,6 +72,10 @@ class Listing:
     """A member's cards, as they are sent and stored. It has the file of each expert among them."""
 
     cards: Annotated[tuple[Card, ...], Size(0, 1 + EXPERTS_MAX + WITHDRAWALS_MAX)] = ()
+
+    @property
+    def digest(self) -> bytes:
+        return hashlib.sha256(b"".join(card.signature for card in self.cards)).digest()
 
 
 def expert_name(machine_name: str, author: PeerID) -> str:

@@ -22,6 +22,7 @@ INFO: Final = ModeInfo(
     summary="a LoRA expert from each member, chosen per prompt",
     sends="your expert and its routing key",
     build="murmura.swarm.routed.mode:RoutedMode",
+    duty="murmura.swarm.routed.holding:Holding",
     shown=("step", "steps", "loss", "held_out_loss", "own_expert", "copies", "experts"),
     measure="murmura.swarm.whole_model.measure:measure",
     takes_device=True,

@@ -1,7 +1,8 @@
-"""The `routed` mode: publishes what `Training` yields through `Replication`, and reports both."""
+"""The `routed` mode: publishes what `Training` yields through `Holding`, and reports both."""
 
 from __future__ import annotations
 
+import errno
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -11,28 +12,28 @@ from typing import Any, Final
 import trio
 
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.frames import Limits
-from murmura.protocols.ids import PeerID
-from murmura.protocols.routed.card import Card, by_name, expert_name
+from murmura.protocols.routed.card import Card
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.learner.task import TextTask
 from murmura.swarm.mode import ExportRefusedError, NotReadyError, Progress, RunContext
 from murmura.swarm.resources import Resources
+from murmura.swarm.routed.holding import Holding
 from murmura.swarm.routed.info import MODE
 from murmura.swarm.routed.payload import PayloadFormat
-from murmura.swarm.routed.replication import SERVICE, Replication
 from murmura.swarm.routed.training import DivergedError, Trained, Training
-from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 from murmura.swarm.state.part import Part
 from murmura.swarm.whole_model.out_of_memory import memory_problem
 
 log = logging.getLogger(__name__)
 
-_LISTING: Final = Limits(header_bytes_max=256 << 10, body_bytes_max=0, tensors_max=0)
-"""A card takes up to 290 bytes."""
-_CONFIRM_S: Final = 10.0
-_LEAVE_S: Final = 2.0
+_PUBLISH_S: Final = 2.0
+_READ_AGAIN_S: Final = 30.0
+_WITHDRAWN: Final = "your expert stays withdrawn until you run `murmura experts --publish`"
+_UNSAVED: Final = (
+    "your expert cannot be stored ({error}): free some space before you stop this node"
+)
 _NO_COPY: Final = (
     "no connected member has your {what} yet: it is sent while this node and another are online"
 )
@@ -41,53 +42,44 @@ _NO_COPY: Final = (
 class RoutedMode:
     name = MODE
     batch_max = 1
-    limits = replace(_LISTING, body_bytes_max=MANIFEST_BYTES_MAX, tensors_max=1)
+    limits = Holding.limits
 
     def __init__(self, context: RunContext) -> None:
         self._context = context
         self._training = Training(context)
-        self._replication: Replication | None = None
+        self._holding = Holding(context)
         self._trained: Trained | None = None
-        self._is_finished = False
         self._problem = ""
-        """Why this node publishes no expert. It still replicates those of others."""
+        """Why this node has no expert to publish. It still replicates those of others."""
+        self._disk_error = ""
+        """Why the trained expert is only in memory."""
         self._diverged = False
 
     def wire(self) -> Mapping[str, Endpoint]:
-        if self._replication is None:
-            return {}
-        return {SERVICE: Endpoint(self._replication.answer, self._limits_for)}
-
-    @staticmethod
-    def _limits_for(peer: PeerID) -> Limits:
-        return _LISTING
+        return self._holding.wire()
 
     async def run(
         self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        context, self._problem, self._diverged = self._context, "", False
+        context, form = self._context, None
+        self._problem, self._diverged = "", False
         try:
             form = await resources.compute.run_own(PayloadFormat, context.run)
         except DataError as error:
             self._stop(str(error))
-            task_status.started()
-            await trio.sleep_forever()
         async with trio.open_nursery() as nursery:
-            replication = Replication(context, resources, form)
-            await nursery.start(replication.run)
-            self._replication = replication
-            try:
-                context.lifecycle.has_state(self.name, "shares the run's experts")
-                task_status.started()
-                if context.options.train:
-                    await self._train(resources, form)
-                await trio.sleep_forever()
-            finally:
-                self._replication = None
+            await nursery.start(self._holding.run, resources, form.check if form else None)
+            context.lifecycle.has_state(self.name, "shares the run's experts")
+            task_status.started()
+            if form and context.options.train and self._trained is None:
+                await self._train(resources, form)
+            while self._trained is not None:
+                await self._publish()
+                await trio.sleep(_PUBLISH_S)
 
     async def _train(self, resources: Resources, form: PayloadFormat) -> None:
         try:
-            trained = await self._training.run(resources, form)
+            trained = await self._training.run(resources, form, await self._read_data())
             await resources.codec.run_own(form.check_untrusted, trained.data)
         except (DataError, DeviceError) as error:
             self._stop(str(error))
@@ -100,93 +92,103 @@ class RoutedMode:
             self._stop(problem)
         else:
             self._trained = trained
-            if not (self._own and self._own.is_withdrawal):
-                await self._sign(trained)
-            self._is_finished = True
+
+    async def _read_data(self) -> TextTask:
+        """Tokenizing needs disk space, so wait for that. Raises DataError."""
+        while True:
+            try:
+                task = await self._training.read()
+            except DataError as error:
+                if getattr(error.__cause__, "errno", None) not in (errno.ENOSPC, errno.EDQUOT):
+                    raise
+                self._stop(str(error))
+                await trio.sleep(_READ_AGAIN_S)
+            else:
+                self._problem = ""
+                return task
 
     def _stop(self, problem: str) -> None:
+        if problem != self._problem:
+            log.error("not training: %s", problem)
         self._problem = problem
-        log.error("not training: %s", problem)
 
     # --- publishing ---
 
     async def set_published(self, *, published: bool) -> int:
         """See `swarm.mode.Publishing`."""
-        if (replication := self._replication) is None:
-            raise NotReadyError("this node has not loaded the run's experts yet")
-        if published and self._trained is None:
+        if not published:
+            return await self._holding.set_published(published=False)
+        if self._trained is None:
             raise NotReadyError("this node has not finished training an expert")
-        await self._sign(self._trained if published else None)
-        await replication.wait_for(lambda found: found.copies == len(found.members), _CONFIRM_S)
-        return replication.catalog.copies
+        return await self._holding.decide(self._card_of(self._trained), self._trained.data)
 
-    async def _sign(self, trained: Trained | None) -> None:
-        """Publish an expert, or with None a withdrawal, unless that is current. Raises OSError."""
-        context, replication = self._context, self._replication
-        assert replication is not None
-        card = Card(author=context.me, version=0, name=expert_name(context.name, context.me))
-        if trained is not None:
-            card = replace(
-                card, sha256=trained.sha256, steps=trained.steps, prompts=trained.prompts
-            )
-        if self._own is None or replace(self._own, version=0, signature=b"") != card:
-            card = replace(card, version=replication.catalog.next_version(context.unix_s()))
-            signed = card.signed(context.run.run_id, context.signer)
-            await replication.add(signed, trained.data if trained else b"")
+    async def _publish(self) -> None:
+        """Repeated, because the disk may be full, and members may return an outdated card of ours."""
+        try:
+            if trained := self._unpublished:
+                await self._holding.sign(self._card_of(trained), trained.data)
+        except OSError as error:
+            self._disk_error = error.strerror or str(error)
+        else:
+            self._disk_error = ""
 
     @property
-    def _own(self) -> Card | None:
-        return self._replication.catalog.own if self._replication else None
+    def _unpublished(self) -> Trained | None:
+        """The trained expert, unless it is published or withdrawn."""
+        trained, own = self._trained, self._holding.own
+        if trained is None or own is None:
+            return trained
+        is_current = replace(own, version=0, signature=b"") == self._card_of(trained)
+        return None if is_current or own.is_withdrawal else trained
+
+    def _card_of(self, trained: Trained) -> Card:
+        blank = self._holding.blank
+        return replace(blank, sha256=trained.sha256, steps=trained.steps, prompts=trained.prompts)
+
+    def unsaved(self) -> Mapping[str, str]:
+        """See `swarm.mode.StoresResults`."""
+        replication, own = self._holding.replication, self._holding.own
+        if replication is None or (replication.has_stored_own and not self._unpublished):
+            return {}
+        what = "your withdrawal" if own and own.is_withdrawal else "your expert"
+        return {what: self._disk_error or replication.problem or "there was no time left"}
 
     async def drain(self, deadline_s: float) -> None:
         """Stop training, and let a connected member copy this node's card if none has it."""
         self._training.is_stopping = True
-        if (replication := self._replication) is not None:
-            await replication.wait_for(
-                lambda found: not (found.own and found.members) or found.copies > 0,
-                deadline_s - _LEAVE_S,
-            )
-            with trio.move_on_after(_LEAVE_S):
-                await replication.leave()
+        if self._holding.replication is not None:
+            await self._publish()
+        await self._holding.drain(deadline_s)
 
     # --- status ---
 
     def progress(self) -> Progress:
-        training, replication, own = self._training, self._replication, self._own
+        training, replication, own = self._training, self._holding.replication, self._holding.own
         trains = self._context.options.train and not self._problem
         warnings: tuple[str, ...] = ()
         if replication and own and not replication.catalog.copies:
             warnings = (_NO_COPY.format(what="withdrawal" if own.is_withdrawal else "expert"),)
+        if trains and own and own.is_withdrawal:
+            warnings += (_WITHDRAWN,)
+        unsaved = self._disk_error and _UNSAVED.format(error=self._disk_error)
         return Progress(
             in_run=replication is not None,
             role="trains" if trains else "stores experts",
             step=training.step,
             steps=self._context.run.training.steps,
-            finished=self._is_finished,
+            finished=self._trained is not None and not self._unpublished,
             loss=training.pace.loss,
             held_out_loss=training.validation_loss,
             samples_per_second=training.pace.samples_per_second,
             peers=1 + (len(replication.catalog.members) if replication else 0),
             resting=not trains or training.step is None,
-            problems=tuple(
-                filter(None, (self._problem, replication.problem if replication else ""))
-            ),
+            problems=tuple(filter(None, (self._problem, unsaved, self._holding.problem))),
             diverged=self._diverged,
             warnings=warnings,
         )
 
     def detail(self) -> dict[str, Any]:
-        detail: dict[str, Any] = {"own_data": self._training.data_report}
-        if self._replication is None:
-            return detail
-        catalog, own = self._replication.catalog, self._own
-        experts = by_name(catalog.listing.cards)
-        name = next((name for name, card in experts.items() if card == own), "withdrawn")
-        return detail | {
-            "own_expert": name if own else None,
-            "copies": catalog.copies,
-            "experts": len(experts),
-        }
+        return {"own_data": self._training.data_report} | self._holding.detail()
 
     def parts(self) -> Sequence[Part]:
         return self._training.parts()

@@ -11,18 +11,15 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.routed.card import Card
-from murmura.protocols.routed.settings import RoutedSpec
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.hosting.flat import FlatLayout
 from murmura.swarm.huggingface.causal_lm import WHOLE
 from murmura.swarm.huggingface.opening import stage_outline
+from murmura.swarm.routed.checking import FLOAT, PayloadCheck
 from murmura.swarm.routing.expert import Expert, Key
 
-_FLOAT: Final = np.dtype("<f4")
-_KEY_VALUE_MAX: Final = 1.001
-"""A key is a mean of unit vectors."""
+_FLOAT: Final = np.dtype(FLOAT)
 
 
 class PayloadFormat:
@@ -32,8 +29,8 @@ class PayloadFormat:
         assert isinstance(run.model, HuggingFaceSpec)
         self._layout = FlatLayout.of(stage_outline(run.model, WHOLE))
         self._width = run.model.width
-        self._value_max = run.settings(RoutedSpec).value_max
         self.byte_count = _FLOAT.itemsize * (self._width + self._layout.elements)
+        self.check = PayloadCheck(run, self.byte_count)
 
     def zeros(self) -> dict[str, Tensor]:
         """Return adapters that change nothing."""
@@ -46,13 +43,7 @@ class PayloadFormat:
 
     def check_untrusted(self, data: bytes) -> None:
         """Raises RemoteProtocolError."""
-        if len(data) != self.byte_count:
-            raise RemoteProtocolError(f"an expert has {self.byte_count:,} bytes, not {len(data):,}")
-        magnitudes = np.abs(np.frombuffer(data, _FLOAT))
-        if not (magnitudes[: self._width] <= _KEY_VALUE_MAX).all():  # NaN fails as well
-            raise RemoteProtocolError("the expert's key is invalid")
-        if not (magnitudes[self._width :] <= self._value_max).all():
-            raise RemoteProtocolError("the expert has a parameter beyond routed.value_max")
+        self.check.check_untrusted(data)
 
     def unpack(self, name: str, card: Card, data: bytes) -> Expert:
         """Decode a file that has been checked."""

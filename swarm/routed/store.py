@@ -1,6 +1,8 @@
 """The experts in a run's directory. All methods block. Does not import torch.
 
 experts/cards.msgpack   the cards, which commands read while the node runs
+experts/aside.msgpack   the cards of excluded authors, whose files are kept
+experts/size            the length of every expert's file, for a node without the model
 experts/HASH            an expert's file
 experts/incoming/       downloads
 """
@@ -25,6 +27,8 @@ from murmura.swarm.state.files import replacing, write_all
 log = logging.getLogger(__name__)
 
 _CARDS: Final = "cards.msgpack"
+_ASIDE: Final = "aside.msgpack"
+_SIZE: Final = "size"
 
 
 class ExpertStore:
@@ -39,17 +43,23 @@ class ExpertStore:
         self.incoming = self._folder / "incoming"
 
     def prepare(self) -> None:
-        """Create the directories, without the downloads of an earlier start."""
+        """Delete the downloads of an earlier start. This needs no free space."""
         shutil.rmtree(self.incoming, ignore_errors=True)
-        self.incoming.mkdir(parents=True)
 
     def path(self, card: Card) -> Path:
         return self._folder / card.sha256
 
     def cards(self) -> tuple[Card, ...]:
+        return self._read_list(_CARDS)
+
+    def aside(self) -> tuple[Card, ...]:
+        listed = {card.author for card in self.cards()}
+        return tuple(card for card in self._read_list(_ASIDE) if card.author not in listed)
+
+    def _read_list(self, name: str) -> tuple[Card, ...]:
         """A damaged list counts as empty, and members supply it again."""
         try:
-            return decode(Listing, unpack_untrusted((self._folder / _CARDS).read_bytes())).cards
+            return decode(Listing, unpack_untrusted((self._folder / name).read_bytes())).cards
         except FileNotFoundError:
             return ()
         except (RemoteProtocolError, SchemaError) as error:
@@ -65,18 +75,48 @@ class ExpertStore:
         return data if hashlib.sha256(data).hexdigest() == card.sha256 else None
 
     def write(self, card: Card, data: bytes) -> None:
-        with replacing(self.path(card)) as file:
-            write_all(file, data)
+        if self.read(card) is None:
+            self._write(card.sha256, data)
+
+    def byte_count(self) -> int | None:
+        """Return the length of an expert's file, if this node has ever loaded the model."""
+        try:
+            return int((self._folder / _SIZE).read_bytes())
+        except (FileNotFoundError, ValueError):
+            return None
+
+    def keep_byte_count(self, count: int) -> None:
+        if count != self.byte_count():
+            self._write(_SIZE, b"%d" % count)
 
     def discard_download(self, card: Card) -> None:
         for path in self.incoming.glob(f"{card.sha256}*"):
             path.unlink()
 
-    def keep(self, cards: Collection[Card]) -> None:
-        """Store the cards, and then delete the files that none of them names."""
-        with replacing(self._folder / _CARDS) as file:
-            write_all(file, bytes(msgpack.packb(encode(Listing(tuple(cards))))))
-        needed = {_CARDS, self.incoming.name, *(card.sha256 for card in cards)}
-        for path in self._folder.iterdir():
-            if path.name not in needed:
+    def keep(self, cards: Collection[Card], aside: Collection[Card] = ()) -> None:
+        """Store the cards, and delete the files that none of them names.
+
+        Withdrawn experts go first, so that a full disk does not keep them in use. A card that moves
+        between the two lists is in at least one of them at any time.
+        """
+        needed = {card.sha256 for card in (*cards, *aside)}
+        withdrawn = {card.author for card in cards if card.is_withdrawal}
+        before = self.aside()
+        for card in (*self.cards(), *before):
+            if card.author in withdrawn and card.sha256 not in needed:
+                self.path(card).unlink(missing_ok=True)
+        self._write_list(_ASIDE, (*aside, *(card for card in before if card in cards)))
+        self._write_list(_CARDS, cards)
+        self._write_list(_ASIDE, aside)
+        for path in self._folder.glob("*"):
+            if path.name not in (_CARDS, _ASIDE, _SIZE, *needed) and not path.is_dir():
                 path.unlink()
+
+    def _write_list(self, name: str, cards: Collection[Card]) -> None:
+        if tuple(cards) != self._read_list(name):
+            self._write(name, bytes(msgpack.packb(encode(Listing(tuple(cards))))))
+
+    def _write(self, name: str, data: bytes) -> None:
+        self._folder.mkdir(exist_ok=True)
+        with replacing(self._folder / name) as file:
+            write_all(file, data)

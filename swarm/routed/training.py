@@ -15,7 +15,7 @@ import trio
 
 from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec
 from murmura.protocols.validation import Validation
-from murmura.swarm.data.corpus.split import Corpus
+from murmura.swarm.data.corpus.split import Corpus, keys_digest
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.network import CausalLm
 from murmura.swarm.huggingface.text_model import writer_of
@@ -33,11 +33,13 @@ from murmura.swarm.state.checkpoint import CheckpointRefusedError
 from murmura.swarm.state.part import Part
 from murmura.swarm.whole_model.own_data import adopt_own_data
 from murmura.swarm.whole_model.own_model import OwnModel
-from murmura.swarm.whole_model.own_note import OwnNote
+from murmura.swarm.whole_model.own_note import OwnNote, own_note
 
 log = logging.getLogger(__name__)
 
 _PART: Final = "model"
+_EXACT: Final = b"tokens:"
+"""Starts the `base` of a checkpoint. Those of release 0.2.0 have a `keys_digest` instead."""
 _FAILURES_MAX: Final = 8
 """Consecutive steps that may be skipped because they are not finite."""
 
@@ -72,14 +74,22 @@ class Training:
     def parts(self) -> Sequence[Part]:
         return () if self._learner is None else (self._own.part(self._learner, self._note),)
 
-    async def run(self, resources: Resources, form: PayloadFormat) -> Trained:
-        """Resume and finish the training. Raises DataError, DeviceError and DivergedError."""
-        context, run, compute = self._context, self._run, resources.compute
-        read = partial(open_task, run, path=context.options.data, kept_in=context.folder)
+    async def read(self) -> TextTask:
+        """Tokenize this member's files. Raises DataError."""
+        context = self._context
+        read = partial(open_task, self._run, path=context.options.data, kept_in=context.folder)
         task = await trio.to_thread.run_sync(read)
         assert isinstance(task, TextTask)
-        assert isinstance(task.text, Corpus)
         self.data_report = await adopt_own_data(task, context)
+        return task
+
+    async def run(
+        self, resources: Resources, form: PayloadFormat, task: TextTask | None = None
+    ) -> Trained:
+        """Resume and finish the training. Raises DataError, DeviceError and DivergedError."""
+        run, compute = self._run, resources.compute
+        task = task or await self.read()
+        assert isinstance(task.text, Corpus)
         build = partial(
             open_learner, run, task, task.batches(0, salt=b""), compute.device,
             seed=run.seed, spare_bytes=compute.spare_bytes, speedups=compute.speedups,
@@ -112,12 +122,19 @@ class Training:
     async def _resume(self, learner: Learner, corpus: Corpus, resources: Resources) -> None:
         """Changed data is trained from the start, so that the expert forgets removed rows."""
         checkpoints = self._context.checkpoints
-        self._note = OwnNote(base=hashlib.sha256(corpus.training["key"].tobytes()).digest())
-        if not await self._own.resume(learner, resources.compute, base=self._note.base):
+        self._note = OwnNote(base=await trio.to_thread.run_sync(_base_of, corpus))
+        bases = [own_note(each.manifest.note_bytes).base for each in await checkpoints.scan()]
+        is_upgrade = not any(base.startswith(_EXACT) for base in bases)
+        base = keys_digest(corpus.training) if is_upgrade else self._note.base
+        has_resumed = await self._own.resume(learner, resources.compute, base=base)
+        self._own.new_epoch()
+        if not has_resumed:
             await checkpoints.forget(_PART)
             checkpoints.best.rewind(-1)
             await checkpoints.save_best()
-        self._own.new_epoch()
+        elif is_upgrade:  # so that the next correction is noticed
+            part = self._own.part(learner, self._note)
+            await checkpoints.offer(part, resources.compute, last=True)
 
     async def _train(self, learner: Learner, resources: Resources) -> None:
         context, training, compute = self._context, self._run.training, resources.compute
@@ -158,3 +175,8 @@ class Training:
                 log.warning("publishing the last step instead of the best: %s", error)
         data = form.pack(key, adapters)
         return Trained(data, hashlib.sha256(data).hexdigest(), step, key.prompts)
+
+
+def _base_of(corpus: Corpus) -> bytes:
+    """The validation data counts too, because it selects the step that is published."""
+    return _EXACT + corpus.digest(corpus.training) + corpus.digest(corpus.validation)

@@ -2,6 +2,7 @@
 
 import json
 
+import psutil
 import pytest
 import torch
 from click.testing import CliRunner
@@ -11,7 +12,7 @@ from murmura.node.serving.source import open_source
 from tests.node.processes import Daemon, daemons, murmura
 from tests.node.serving.server import served
 from tests.patience import PATIENCE_S
-from tests.swarm.data.corpus.runs import write_rows
+from tests.swarm.data.corpus.runs import edited, write_routed_run, write_rows
 from tests.swarm.huggingface.families import write_family
 
 pytestmark = pytest.mark.process
@@ -24,9 +25,9 @@ def write_faq(folder, name, answer):
     return str(write_rows(folder / f"{name}.jsonl", rows))
 
 
-def wait_for(node, **wanted):
+def wait_for(node, service="routed", **wanted):
     def is_reached(status):
-        section = status["services"].get("routed", {})
+        section = status["services"].get(service, {})
         assert not section.get("problems")
         return wanted.items() <= section.items()
 
@@ -98,11 +99,42 @@ def test_experts_are_shared_routed_withdrawn_updated_and_removed(tmp_path_factor
             check_commands(owner, folder, zoo)
 
             key = folder / ".local/state/murmura/owner.key"
-            command(owner, "amend", "--ban", author, "--key", key)
+            listed = command(owner, "amend", "--allowlist", "--disallow", author, "--key", key)
+            assert "stop using the expert zoo" in listed.stderr
+            wait_for(late, experts=1)
+            command(owner, "amend", "--allow", author, "--key", key)
+            wait_for(late, experts=2)
+            banned = command(owner, "amend", "--ban", author, "--key", key)
+            assert "delete the expert zoo" in banned.stderr
             wait_for(late, experts=1)
             assert [ask(client, name) for name in QUESTIONS] == alone
     command(owner, "export", folder / "library")
     assert not (folder / "library/zoo").exists()
+
+
+def test_a_paused_member_exchanges_and_withdraws_experts_without_torch(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("p")
+    file = write_routed_run(folder)
+    file.write_text(edited(file.read_text(), steps=4))
+    with daemons() as started:
+        started.append(owner := Daemon(folder / "owner", str(file), "--threads", "1"))
+        owner.wait_ready()
+        wait_for(owner, finished=True)
+        command(owner, "pause")
+        wait_for(owner, "holding", experts=1)
+        flags = "--join", owner.ask("invite")["invite"], "--threads", "1"
+        started.append(member := Daemon(folder / "member", write_faq(folder, "zoo", "hay"), *flags))
+        member.wait_ready()
+        wait_for(member, experts=2, copies=1)
+        assert "2 experts stored" in command(owner, "status").stdout
+        command(owner, "experts", "--withdraw")
+        wait_for(member, experts=1)
+        maps = psutil.Process(owner.process.pid).memory_maps()
+        assert not any("libtorch" in each.path for each in maps)
+        command(owner, "resume")
+        wait_for(owner, finished=True, own_expert="withdrawn")
+        command(owner, "experts", "--publish")
+        wait_for(member, experts=2)
 
 
 def check_commands(node, folder, zoo):

@@ -31,14 +31,15 @@ from murmura.node.host.paths import Paths
 from murmura.node.run.file import read_run_file
 from murmura.node.run.file_places import with_model_folder
 from murmura.node.run.last_run import last_run_of
-from murmura.node.run.membership import kept_addresses
+from murmura.node.stored.experts import removed_experts
+from murmura.node.stored.members import known_members
+from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.amendments.amendment import CONTINUE
 from murmura.protocols.amendments.chain import Chain, Signed
 from murmura.protocols.amendments.standing import Standing, Survey
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
-from murmura.protocols.invite import check_address
 from murmura.protocols.schema import SchemaError, decode
 from murmura.protocols.shown import shown
 
@@ -99,7 +100,7 @@ class _Rewind(click.ParamType[Rewind]):
 @click.option(
     "--allowlist/--no-allowlist",
     default=None,
-    help="Restrict the run to its current members, or lift that.",
+    help="Restrict the run to its known members, or lift that.",
 )
 @click.option("--allow", multiple=True, metavar="PEER", help="Add a peer to the allowlist.")
 @click.option("--disallow", multiple=True, metavar="PEER", help="Remove a peer from the allowlist.")
@@ -208,7 +209,14 @@ def _members(store: Store, daemon: Daemon | None, given: dict[str, Any]) -> froz
         guests = (peer["peer_id"] for peer in daemon("guests")["guests"])
         return frozenset(map(PeerID.from_text, (signer, *guests)))
     connected = (PeerID.from_text(peer["peer_id"]) for peer in daemon("peers")["peers"])
-    return frozenset((*connected, *map(check_address, kept_addresses(store.folder))))
+    banned = {PeerID.from_text(ban["peer_id"]) for ban in daemon("bans")["bans"]}
+    banned.update(chain.access.banned)
+    known = dict.fromkeys((*connected, *known_members(store.folder)))
+    members = [peer for peer in known if peer not in banned]
+    room = ALLOWED_MAX - 1 - len(given.get("allow", ()))
+    if len(members) > room:
+        _say(f"The allowlist has room for only {room} of the {len(members)} known members.")
+    return frozenset(members[:room])
 
 
 def _standings(chain: Chain, daemon: Daemon | None, given: dict[str, Any]) -> tuple[Standing, ...]:
@@ -236,7 +244,12 @@ def _amend(drafter: Drafter, request: Request, key: Identity) -> Chain:
         chain = drafter.chain.extended(Signed.of(amendment, key), verify_signature)
     except (SchemaError, RemoteProtocolError) as error:
         raise ConfigError(f"this amendment is not possible: {error}") from error
+    removed = list(
+        removed_experts(drafter.store.folder, old=drafter.chain.access, new=chain.access)
+    )
     drafter.store.keep(chain)
+    for line in removed:
+        _say(line)
     if drafter.daemon is None:
         _say("The node is stopped. `murmura run` applies the amendment and passes it on.")
     else:

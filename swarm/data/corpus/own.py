@@ -5,7 +5,6 @@ Conversations are rendered with the run's chat format, which is data: no templat
 
 from __future__ import annotations
 
-import hashlib
 import json
 import re
 import tempfile
@@ -20,7 +19,13 @@ from murmura.protocols.schema import Fraction, SchemaError, decode, encode
 from murmura.swarm.data.corpus.checking import Checker
 from murmura.swarm.data.corpus.encoding import Encoder
 from murmura.swarm.data.corpus.origins import Origins
-from murmura.swarm.data.corpus.split import Corpus, choose_split, split_store, validation_share
+from murmura.swarm.data.corpus.split import (
+    Corpus,
+    choose_split,
+    keys_digest,
+    split_store,
+    validation_share,
+)
 from murmura.swarm.data.corpus.store import Store, StoreWriter
 from murmura.swarm.data.errors import DATA_SETTING, DataError
 from murmura.swarm.data.examples.example import Conversation
@@ -74,11 +79,12 @@ def open_own(
 def record_validation(corpus: Corpus, folder: Path) -> bool:
     """Store a hash of the validation data, and return whether it replaced another. Raises OSError."""
     path = folder / _VALIDATION_FILE
-    digest = hashlib.sha256(corpus.validation["key"].tobytes()).digest()
-    has_changed = path.exists() and path.read_bytes() != digest
-    with replacing(path) as file:
-        write_all(file, digest)
-    return has_changed
+    digest = corpus.digest(corpus.validation)
+    stored = path.read_bytes() if path.exists() else None
+    if stored != digest:
+        with replacing(path) as file:
+            write_all(file, digest)
+    return stored not in (None, digest, keys_digest(corpus.validation))
 
 
 def tokenize_files(

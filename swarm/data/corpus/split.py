@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -80,6 +81,18 @@ class Corpus:
         """Return a sequence's tokens, with `~t` for those that are not learned."""
         start = [~token for token in self.start] if sequence["is_text"] else []
         return [*start, *self.tokens[sequence["start"] : sequence["start"] + sequence["length"]]]
+
+    def digest(self, sequences: Sequences) -> bytes:
+        """Hash these sequences exactly: their tokens, and which of them are learned."""
+        digest = hashlib.sha256(sequences["length"].tobytes())
+        for start, length in zip(sequences["start"], sequences["length"], strict=True):
+            digest.update(self.tokens[start : start + length])
+        return digest.digest()
+
+
+def keys_digest(sequences: Sequences) -> bytes:
+    """Return the hash that release 0.2.0 stored. It ignores the case and spacing of conversations."""
+    return hashlib.sha256(sequences["key"].tobytes()).digest()
 
 
 def learns_within(tokens: Sequence[int], context: int) -> bool:

@@ -21,10 +21,11 @@ def card(signer, version=1, *, withdrawn=False, run=RUN):
     return Card(author=signer.peer_id, version=version, name="a", sha256=sha256).signed(run, signer)
 
 
-def catalog(*cards, experts_max=4, banned=()):
+def catalog(*cards, experts_max=4, banned=(), expelled=()):
     return Catalog(
         RUN, ME.peer_id, verify_signature,
         experts_max=experts_max, excludes=banned.__contains__, cards=cards,
+        is_expelled=expelled.__contains__,
     )  # fmt: skip
 
 
@@ -84,3 +85,40 @@ def test_names_are_distinct_and_safe_as_directories():
     for name in ("../a", "base"):
         with pytest.raises(SchemaError):
             replace(card(ANN), name=name)
+
+
+@pytest.mark.parametrize("is_expelled", [False, True])
+def test_a_readmitted_author_gets_its_expert_back_unless_the_owner_had_banned_it(is_expelled):
+    banned = [ANN.peer_id]
+    held = catalog(card(ANN), banned=banned, expelled=banned * is_expelled)
+    held.drop_excluded()
+    banned.clear()
+    held.drop_excluded()
+    assert (held.listing.cards, held.aside) == (() if is_expelled else (card(ANN),), ())
+
+
+def test_lifting_a_ban_does_not_revive_a_withdrawn_expert():
+    held = catalog(card(ANN), banned=(banned := [ANN.peer_id]))
+    held.drop_excluded()
+    held.hear_untrusted(BOB.peer_id, Listing((withdrawal := card(ANN, 2, withdrawn=True),)))
+    held.drop_excluded()
+    banned.clear()
+    held.drop_excluded()
+    held.hear_untrusted(BOB.peer_id, Listing((card(ANN),)))
+    assert (held.listing.cards, held.aside, held.wanted()) == ((withdrawal,), (), {})
+
+
+def test_experts_that_are_set_aside_are_bounded_and_leave_room():
+    held = catalog(card(ANN), experts_max=1, banned=(banned := [ANN.peer_id]))
+    held.drop_excluded()
+    assert held.add(card(BOB))
+    banned.append(BOB.peer_id)
+    held.drop_excluded()
+    assert held.aside == (card(BOB),)
+
+
+def test_losing_the_file_of_an_expert_does_not_restore_a_lifted_withdrawal():
+    held = catalog(published := card(ME, 3))
+    held.lose(published)
+    held.hear_untrusted(BOB.peer_id, Listing((card(ME, 2, withdrawn=True),)))
+    assert (held.own, held.next_version(0.0)) == (None, 4)

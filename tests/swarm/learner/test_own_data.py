@@ -19,11 +19,14 @@ from murmura.protocols.run import (
 )
 from murmura.protocols.run.quota import Quota
 from murmura.protocols.schema import SchemaError
+from murmura.swarm.data.corpus.own import record_validation
+from murmura.swarm.data.corpus.split import keys_digest
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.personal import personalize
 from murmura.swarm.learner.task import open_task
 from tests.swarm.data.corpus.runs import faq, new, write_rows
+from tests.swarm.huggingface.folders import make_folder
 
 RUN = {"name": "own", "mode": "collective", "data": {"kind": "own"}}
 MODEL = {"layers": 1, "width": 8, "heads": 1, "context": 16}
@@ -124,3 +127,16 @@ def test_an_ordinary_run_points_a_member_with_other_text_to_the_option(text):
     text.write_text("something else")
     with pytest.raises(DataError, match="--own-data"):
         open_task(run)
+
+
+def test_corrected_capitals_change_the_validation_data_but_an_upgrade_does_not(tmp_path):
+    def write(answer):
+        rows = [{"question": f"Door {n}?", "answer": answer} for n in range(20)]
+        return write_rows(tmp_path / "faq.jsonl", rows)
+
+    run = new(write("sesame"), make_folder(tmp_path / "model"), own=OwnData(), teach="skill")
+    corpus = open_task(run).text
+    (tmp_path / "own-validation").write_bytes(keys_digest(corpus.validation))
+    assert not record_validation(corpus, tmp_path)
+    write("Sesame")
+    assert record_validation(open_task(run).text, tmp_path)

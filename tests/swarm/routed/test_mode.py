@@ -1,0 +1,99 @@
+"""Experts are neither deleted, revived nor left stale by accident. Members run in virtual time."""
+
+from unittest import mock
+
+import pytest
+import trio
+
+from benchmarks.week.routed.member import STEP_S, Member
+from benchmarks.week.routed.observer import SETTLE_S
+from benchmarks.week.routed.run import STEPS, setting_of
+from benchmarks.week.week import in_world
+from murmura.node.stored.members import known_members
+from murmura.protocols.amendments.amendment import Access
+from murmura.swarm.data.corpus.split import keys_digest
+from murmura.swarm.routed import training
+
+
+@pytest.fixture(scope="module")
+def play(tmp_path_factory):
+    setting = setting_of(0, tmp_path_factory.mktemp("model"))
+    return lambda script: in_world(setting, lambda w: script(Member(w, 0), Member(w, 1)))
+
+
+async def restart(*members):
+    for member in members:
+        if member.is_online:
+            await member.stop()
+        await member.start()
+    await trio.sleep(SETTLE_S)
+
+
+def test_an_expert_that_finishes_on_a_full_disk_is_published_once_there_is_room(play):
+    async def script(ann, _):
+        await ann.start()
+        await trio.sleep(STEP_S)
+        ann.world.disks.full.add(ann.folder)
+        await trio.sleep(SETTLE_S)
+        assert "No space" in ann.mode.unsaved()["your expert"]
+        assert "No space" in ann.mode.progress().problems[0]
+        ann.world.disks.full.clear()
+        await trio.sleep(SETTLE_S)
+        assert (list(ann.experts()), ann.steps_trained) == ([ann.me], STEPS)
+        assert not ann.mode.progress().problems
+        assert await ann.stop()
+
+    play(script)
+
+
+def test_a_withdrawal_survives_a_full_disk_and_a_restored_backup(play):
+    async def script(ann, bob):
+        ann.back_up()
+        await restart(ann, bob)
+        bob.world.disks.full.add(bob.folder)
+        await ann.mode.set_published(published=False)
+        assert ann.me not in bob.experts()
+        bob.world.disks.full.clear()
+        await ann.stop()
+        await bob.stop()
+        ann.restore()
+        await restart(ann)
+        await restart(bob)
+        assert list(ann.experts()) == list(bob.experts()) == [bob.me]
+        assert "--publish" in ann.mode.progress().warnings[0]
+        await ann.mode.set_published(published=True)
+        assert ann.me in bob.experts()
+
+    play(script)
+
+
+def test_corrected_capitals_are_trained_again_but_an_upgrade_is_not(play):
+    async def script(ann, _):
+        with mock.patch.object(training, "_base_of", lambda corpus: keys_digest(corpus.training)):
+            await restart(ann)
+        released = ann.experts()[ann.me]
+        await restart(ann)
+        assert (ann.experts()[ann.me], ann.steps_trained) == (released, STEPS)
+        ann.correct_data()
+        await restart(ann)
+        assert ann.experts()[ann.me].sha256 != released.sha256
+
+    play(script)
+
+
+def test_deleted_files_and_the_experts_of_readmitted_authors_return(play):
+    async def script(ann, bob):
+        await restart(ann, bob)
+        ann.store.path(card := ann.experts()[bob.me]).unlink()
+        await trio.sleep(SETTLE_S)
+        await bob.stop()
+        assert bob.me in known_members(ann.folder)
+        ann.access = Access(allowlist=(ann.me,))
+        await restart(ann)
+        assert bob.me not in ann.experts()
+        await ann.stop()
+        ann.access = Access()
+        await restart(ann)
+        assert ann.experts()[bob.me] == card
+
+    play(script)
