@@ -282,6 +282,8 @@ class TrainingService:
     def _unsaved_results(self) -> list[str]:
         """Unfinished training does not count: it must yield the machine, and can be repeated."""
         checkpoints = self._node.checkpoints
+        if isinstance(self._mode, StoresResults) and (results := self._mode.unsaved()):
+            return list(results)
         if not self.progress().finished:
             return []
         return ["the final model"] if checkpoints.unwritten else list(checkpoints.results.unsaved)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import errno
 import logging
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -16,7 +16,6 @@ from murmura.protocols.routed.card import Card
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.errors import DeviceError
-from murmura.swarm.learner.task import TextTask
 from murmura.swarm.mode import ExportRefusedError, NotReadyError, Progress, RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.routed.holding import Holding
@@ -29,7 +28,6 @@ from murmura.swarm.whole_model.out_of_memory import memory_problem
 log = logging.getLogger(__name__)
 
 _PUBLISH_S: Final = 2.0
-_READ_AGAIN_S: Final = 30.0
 _WITHDRAWN: Final = "your expert stays withdrawn until you run `murmura experts --publish`"
 _UNSAVED: Final = (
     "your expert cannot be stored ({error}): free some space before you stop this node"
@@ -74,12 +72,13 @@ class RoutedMode:
             if form and context.options.train and self._trained is None:
                 await self._train(resources, form)
             while self._trained is not None:
-                await self._publish()
+                with suppress(OSError):  # `progress` reports it
+                    await context.checkpoints.with_room(self._publish)
                 await trio.sleep(_PUBLISH_S)
 
     async def _train(self, resources: Resources, form: PayloadFormat) -> None:
         try:
-            trained = await self._training.run(resources, form, await self._read_data())
+            trained = await self._training.run(resources, form)
             await resources.codec.run_own(form.check_untrusted, trained.data)
         except (DataError, DeviceError) as error:
             self._stop(str(error))
@@ -93,24 +92,9 @@ class RoutedMode:
         else:
             self._trained = trained
 
-    async def _read_data(self) -> TextTask:
-        """Tokenizing needs disk space, so wait for that. Raises DataError."""
-        while True:
-            try:
-                task = await self._training.read()
-            except DataError as error:
-                if getattr(error.__cause__, "errno", None) not in (errno.ENOSPC, errno.EDQUOT):
-                    raise
-                self._stop(str(error))
-                await trio.sleep(_READ_AGAIN_S)
-            else:
-                self._problem = ""
-                return task
-
     def _stop(self, problem: str) -> None:
-        if problem != self._problem:
-            log.error("not training: %s", problem)
         self._problem = problem
+        log.error("not training: %s", problem)
 
     # --- publishing ---
 
@@ -123,14 +107,14 @@ class RoutedMode:
         return await self._holding.decide(self._card_of(self._trained), self._trained.data)
 
     async def _publish(self) -> None:
-        """Repeated, because the disk may be full, and members may return an outdated card of ours."""
+        """Called repeatedly, because members may return an outdated card of ours. Raises OSError."""
         try:
             if trained := self._unpublished:
                 await self._holding.sign(self._card_of(trained), trained.data)
         except OSError as error:
             self._disk_error = error.strerror or str(error)
-        else:
-            self._disk_error = ""
+            raise
+        self._disk_error = ""
 
     @property
     def _unpublished(self) -> Trained | None:
@@ -156,7 +140,7 @@ class RoutedMode:
     async def drain(self, deadline_s: float) -> None:
         """Stop training, and let a connected member copy this node's card if none has it."""
         self._training.is_stopping = True
-        if self._holding.replication is not None:
+        with suppress(NotReadyError, OSError):  # `unsaved` reports it
             await self._publish()
         await self._holding.drain(deadline_s)
 

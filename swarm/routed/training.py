@@ -65,6 +65,7 @@ class Training:
         self._own = OwnModel.of(context, _PART)
         self._note = OwnNote()
         self._learner: Learner | None = None
+        self._unwritten: tuple[Part, ...] = ()
         self.is_stopping = False
         self.step: int | None = None
         self.pace = Pace(context.run.training.batch)
@@ -72,23 +73,14 @@ class Training:
         self.data_report: list[str] = []
 
     def parts(self) -> Sequence[Part]:
-        return () if self._learner is None else (self._own.part(self._learner, self._note),)
+        if self._learner is None:
+            return self._unwritten
+        return (self._own.part(self._learner, self._note),)
 
-    async def read(self) -> TextTask:
-        """Tokenize this member's files. Raises DataError."""
-        context = self._context
-        read = partial(open_task, self._run, path=context.options.data, kept_in=context.folder)
-        task = await trio.to_thread.run_sync(read)
-        assert isinstance(task, TextTask)
-        self.data_report = await adopt_own_data(task, context)
-        return task
-
-    async def run(
-        self, resources: Resources, form: PayloadFormat, task: TextTask | None = None
-    ) -> Trained:
+    async def run(self, resources: Resources, form: PayloadFormat) -> Trained:
         """Resume and finish the training. Raises DataError, DeviceError and DivergedError."""
         run, compute = self._run, resources.compute
-        task = task or await self.read()
+        task = await self._context.checkpoints.with_room(self._read)
         assert isinstance(task.text, Corpus)
         build = partial(
             open_learner, run, task, task.batches(0, salt=b""), compute.device,
@@ -100,11 +92,31 @@ class Training:
             await self._resume(learner, task.text, resources)
             self._learner = learner
             await self._train(learner, resources)
+            await self._hold_if_unwritten(learner, resources)
             return await compute.run_own(self._result, learner, key, form)
         finally:
             self._learner = None
             if learner.workers is not None:
                 learner.workers.close()
+
+    async def _read(self) -> TextTask:
+        """Tokenize this member's files. Raises DataError."""
+        context = self._context
+        read = partial(open_task, self._run, path=context.options.data, kept_in=context.folder)
+        task = await trio.to_thread.run_sync(read)
+        assert isinstance(task, TextTask)
+        self.data_report = await adopt_own_data(task, context)
+        return task
+
+    async def _hold_if_unwritten(self, learner: Learner, resources: Resources) -> None:
+        """Copy a final state that the disk has refused, so that the node can repeat the write."""
+        checkpoints, part = self._context.checkpoints, self._own.part(learner, self._note)
+        written = [each.manifest.order for each in await checkpoints.scan()]
+        facts = part.facts(part.version)
+        if checkpoints.enabled and (facts.epoch, part.version) not in written:
+            state = await resources.compute.run_own(part.snapshot)
+            held = Part(_PART, part.version, lambda: state, lambda _: None, facts=lambda _: facts)
+            self._unwritten = (held,)
 
     def _key(self, learner: Learner, corpus: Corpus) -> Key:
         """On the compute thread, while the adapters still change nothing."""

@@ -118,7 +118,7 @@ class Member:
         is_saved = True
         if mode := self.mode:
             await self.checkpoints.save_last(mode.parts(), self._compute)
-            is_saved = not (self.checkpoints.lost or mode.unsaved())
+            is_saved = not (self.checkpoints.unsaved or mode.unsaved())
         await self.kill()
         return is_saved
 
@@ -141,6 +141,8 @@ class Member:
                 await nursery.start(self.checkpoints.run)
                 self.checkpoints.best.restore()
                 await nursery.start(node.run, resources)
+                if isinstance(node, RoutedMode):
+                    nursery.start_soon(self.checkpoints.keep_retrying, node.parts, self._compute)
                 await endpoints.open({FILES_SERVICE: Endpoint(context.files.answer), **node.wire()})
                 task_status.started()
         self._ended.set()

@@ -41,7 +41,9 @@ def test_an_expert_that_finishes_on_a_full_disk_is_published_once_there_is_room(
         await trio.sleep(SETTLE_S)
         assert (list(ann.experts()), ann.steps_trained) == ([ann.me], STEPS)
         assert not ann.mode.progress().problems
-        assert await ann.stop()
+        await ann.kill()
+        await restart(ann)
+        assert ann.steps_trained == STEPS
 
     play(script)
 
@@ -81,6 +83,7 @@ def test_corrected_capitals_are_trained_again_but_an_upgrade_is_not(play):
     play(script)
 
 
+@pytest.mark.slow
 def test_deleted_files_and_the_experts_of_readmitted_authors_return(play):
     async def script(ann, bob):
         await restart(ann, bob)
