@@ -13,6 +13,7 @@ from typing import Final
 import torch
 import trio
 
+from benchmarks.week.stalls import Stalls, fault_of
 from benchmarks.week.volunteer import CONFIG, Volunteer
 from murmura.protocols.collective.recipe import ROUNDS_MIN
 from murmura.protocols.collective.settings import CollectiveSpec
@@ -67,6 +68,7 @@ class Observer:
         self._groups: dict[frozenset[tuple[Volunteer, int]], tuple[float, Volunteer, int]] = {}
         """By connected lives: since when, and the furthest of them with its step at that time."""
         self._unreported: list[tuple[float, Volunteer, int, int, int]] = []
+        self._stalls = Stalls()
 
     def note(self, kind: str, text: str = "") -> None:
         self.findings.counts[kind] += 1
@@ -88,11 +90,15 @@ class Observer:
                     self._check_status(volunteer, seen)
             self._check_reports()
             self._check_groups()
+            self._check_stalls()
 
     # --- no work is lost silently ---
 
     def stopped(self, volunteer: Volunteer, version: int) -> None:
-        """A node that stops gracefully keeps everything."""
+        """A node that stops gracefully keeps everything, or exits with an error."""
+        if volunteer.has_full_disk and volunteer.checkpoints.lost:
+            self.note("stops_reported_unsaved", str(volunteer))
+            return
         self._seen.setdefault(volunteer, _Seen()).saved = version
 
     def adopted(self, volunteer: Volunteer, version: int, old: History, new: History) -> None:
@@ -116,6 +122,8 @@ class Observer:
             seen.lifecycle, seen.rewinds, seen.saved = volunteer.lives, rewinds, version
             seen.versions.clear()
             seen.active_s = now_s
+        if volunteer.has_full_disk:
+            seen.versions.clear()
         seen.versions.append((now_s, version))
         while seen.versions[0][0] < now_s - _UNSAVED_S:
             seen.saved = seen.versions.popleft()[1]
@@ -124,7 +132,8 @@ class Observer:
         for loss in list(self._unreported):
             at_s, volunteer, lifecycle, version, steps = loss
             rows = volunteer.mode.detail().get("abandoned", ()) if volunteer.replica else ()
-            if any(row["step"] == version and row["checkpoint"] for row in rows):
+            kept = [row for row in rows if row["checkpoint"] or volunteer.checkpoints.problem]
+            if any(row["step"] == version for row in kept):
                 self.note("reported_losses", f"{volunteer}: {steps} steps")
             elif trio.current_time() < at_s + _REPORT_S:
                 continue
@@ -151,6 +160,8 @@ class Observer:
         least = step - _round_steps(furthest)
         if furthest.version < least and self._seen[furthest].gave_way_s >= since_s:
             self.note("refused_by_the_loss_test", str(furthest))
+            if furthest.world.setting.corpus:
+                self.fail("silent_losses", f"{furthest} had step {step}, and was outvoted")
             return
         for volunteer in group:
             replica, progress = volunteer.replica, volunteer.mode.progress()
@@ -167,15 +178,18 @@ class Observer:
                 self.fail("silent_losses", text)
 
     def _connected(self) -> list[list[Volunteer]]:
-        """Return the sides of the partition. Members at different amendments do not count yet."""
-        sides: list[list[Volunteer]] = []
-        for volunteer in filter(lambda each: each.replica is not None, self._volunteers):
-            link = volunteer.world.network.link
-            side = next((s for s in sides if not link(s[0].me, volunteer.me).cut), None)
-            if side is None:
-                sides.append(side := [])
-            side.append(volunteer)
-        return [s for s in sides if len(s) > 1 and len({v.active.rank for v in s}) == 1]
+        loaded = [volunteer for volunteer in self._volunteers if volunteer.replica is not None]
+        return [side for side in _sides(loaded) if len(side) > 1]
+
+    # --- the run advances ---
+
+    def _check_stalls(self) -> None:
+        running = [each for each in self._volunteers if each.is_online or each.is_paused]
+        for side in self._stalls.standing_still(_sides(running)):
+            if fault := fault_of(side):
+                self.fail("silent_stalls", fault)
+            else:
+                self.note("stalls_explained", "".join(map(str, side)))
 
     # --- status is true ---
 
@@ -202,12 +216,31 @@ class Observer:
 
     # --- the end ---
 
+    def have_stored_it(self) -> bool:
+        return all(
+            volunteer.checkpoints._is_here(part)
+            for volunteer in self._volunteers
+            for part in volunteer.mode._outer_part()
+        )
+
     def have_one_model(self) -> bool:
         replicas = [volunteer.replica for volunteer in self._volunteers]
         return all(
             one and other and torch.equal(one.outer.parameters, other.outer.parameters)
             for one, other in itertools.pairwise(replicas)
         )
+
+
+def _sides(volunteers: Sequence[Volunteer]) -> list[list[Volunteer]]:
+    """Return the sides of the partition. Members at different amendments do not count yet."""
+    sides: list[list[Volunteer]] = []
+    for volunteer in volunteers:
+        link = volunteer.world.network.link
+        side = next((s for s in sides if not link(s[0].me, volunteer.me).cut), None)
+        if side is None:
+            sides.append(side := [])
+        side.append(volunteer)
+    return [side for side in sides if len({volunteer.active.rank for volunteer in side}) == 1]
 
 
 def _round_steps(volunteer: Volunteer) -> int:

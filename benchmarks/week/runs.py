@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.scaling.runs import new_file, parsed
+from benchmarks.week.corpus import sharded_run
 from murmura.node.create.own_data import OwnData
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import RunSpec
@@ -19,6 +20,7 @@ OWNER: Final = SeededSigner(1 << 30)
 MEMBERS_MAX: Final = 5
 STEPS: Final = 112
 KINDS: Final = ("shared", "own data", "standby", "reserve", "own data", "lion", "fragments")
+SHARDED_KINDS: Final = ("sharded", "sharded standby", "sharded reserve")
 _CONTEXT: Final = 16
 _SIZE: Final = {"layers": 1, "width": 16, "heads": 2}
 
@@ -28,17 +30,24 @@ class Setting:
     run: RunSpec
     texts: tuple[str, ...]
     """The path of each member's data."""
+    corpus: Path | None = None
+    """The shards of a sharded run."""
+    shares_shards: bool = False
+    """Members serve shards, and only the founder has a copy of its own."""
 
 
 def setting_of(kind: str, seed: int, folder: Path) -> Setting:
-    """Return a run of one of `KINDS`. Its files are written to `folder`, or reused from there."""
-    setting = _base(folder, has_own_data=kind == "own data")
+    """Return a run of one of the kinds. Its files are written to `folder`, or reused from there."""
+    if kind in SHARDED_KINDS:
+        setting = replace(_sharded(folder), shares_shards=seed % 2 == 1)
+    else:
+        setting = _base(folder, has_own_data=kind == "own data")
     table = setting.run.settings(CollectiveSpec)
     table = {
         "reserve": replace(table, group_max=2),
         "lion": replace(table, method="lion", aggregate="mean"),
         "fragments": CollectiveSpec(local_steps=8, fragments=2, overlap_steps=1, codec="int8"),
-    }.get(kind, table)
+    }.get(kind.removeprefix("sharded "), table)
     return replace(setting, run=replace(setting.run, seed=seed, table=table))
 
 
@@ -47,12 +56,20 @@ def _base(folder: Path, *, has_own_data: bool) -> Setting:
     texts = [_write_text(folder, member if has_own_data else 0) for member in range(MEMBERS_MAX)]
     own = OwnData(members=2) if has_own_data else None
     run = parsed(new_file(texts[0], _SIZE, context=_CONTEXT, tokens=STEPS * 8 * _CONTEXT, own=own))
-    run = replace(
+    return Setting(_for_a_week(run), tuple(map(str, texts)))
+
+
+def _sharded(folder: Path) -> Setting:
+    run, corpus = sharded_run(folder, context=_CONTEXT, tokens=STEPS * 10 * _CONTEXT)
+    return Setting(_for_a_week(run), ("",) * MEMBERS_MAX, corpus)
+
+
+def _for_a_week(run: RunSpec) -> RunSpec:
+    return replace(
         run,
         training=replace(run.training, steps=STEPS, tokens=0, evaluate_every=STEPS // 4),
         security=replace(run.security, owner_key=str(OWNER.peer_id)),
     )
-    return Setting(run, tuple(map(str, texts)))
 
 
 def _write_text(folder: Path, member: int) -> Path:

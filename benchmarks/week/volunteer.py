@@ -17,13 +17,16 @@ from typing import Any, Final, cast
 import trio
 
 from benchmarks.virtual.machine import TimedLearner, VirtualThread
+from benchmarks.week.corpus import Drive
 from benchmarks.week.disk import Disks
 from benchmarks.week.lineages import Lineages
 from benchmarks.week.runs import Setting
+from benchmarks.week.supply import Supply
 from murmura.node.amendments.store import Store
 from murmura.node.assembly.phase_start import begins_phase
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.identity import verify_signature
+from murmura.node.run.begun import Begun
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.collective.recipe import Cost
@@ -39,7 +42,7 @@ from murmura.swarm.hosting.speedups import NO_SPEEDUPS
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.task import Batches, Evaluation, Task
-from murmura.swarm.mode import RunContext
+from murmura.swarm.mode import Progress, RunContext
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.resources import Resources
 from tests.fakes.directory import MemoryDht, MemoryDirectory
@@ -87,6 +90,12 @@ class Volunteer:
         self.guard, self.lives, self.is_online = Guard(), 0, False
         self.trained_s = -math.inf
         """When it last completed a step."""
+        self.is_paused = False
+        """A paused node is connected, but does not count as online."""
+        self.drive: Drive | None = None
+        corpus = world.setting.corpus
+        if corpus and not (number and world.setting.shares_shards):
+            self.drive = Drive(corpus, world.folder / f"drive-{number}")
 
     def __str__(self) -> str:
         return "abcdefgh"[self.number]
@@ -102,8 +111,19 @@ class Volunteer:
             return 0
         return min(max(replica.version, self.run.first_step), self.run.training.steps)
 
-    def start(self) -> None:
-        world, self.lives, self.is_online = self.world, self.lives + 1, True
+    @property
+    def has_full_disk(self) -> bool:
+        return self.world.disks.is_full(self.store.folder)
+
+    @property
+    def is_in_reserve(self) -> bool:
+        peer = self.mode._peer
+        return peer is not None and getattr(peer.core, "in_reserve", False)
+
+    def start(self, *, paused: bool = False) -> None:
+        world = self.world
+        self.lives += 1
+        self.is_online, self.is_paused = not paused, paused
         self.store.enter_scheduled()
         self.active = self.store.active()
         self.run, self.health = self.active.run, Health()
@@ -111,16 +131,54 @@ class Volunteer:
         self._directory = _Directory(world, self.signer)
         self._scope, self._ended = trio.CancelScope(), trio.Event()
         self._compute = _Thread()
-        context = RunContext(
-            run=self.run, signer=self.signer, verify=verify_signature,
-            host=world.network.join(self.me), directory=self._directory,
-            guard=self.guard, rates=Rates(), run_key=None,
-            options=NodeOptions(data=world.setting.texts[self.number]), founding=self._founds,
-            folder=self.store.folder, lifecycle=_Life(), refuses_work=lambda: None, checkpoints=self.checkpoints,
-            rng=random.Random(f"{self.me}:{self.lives}"), unix_s=trio.current_time,
-        )  # fmt: skip
+        self._begun = Begun(self.run, self.store.folder, self._directory)
+        self._node = self._new_node()
+        self._supply = None
+        if world.setting.corpus:
+            place = str(self.drive.folder) if self.drive else ""
+            self._supply = Supply(self._node, world.network, place=place)
+        context = self._new_context()
         self.mode = _Mode(context, self)
         world.nursery.start_soon(self._live, context)
+
+    def _new_node(self) -> Any:
+        """Return the parts of a daemon's `Node` that the services of a week use."""
+        setting = self.world.setting
+        return SimpleNamespace(
+            run=self.run,
+            config=dataclasses.replace(CONFIG, share_text=setting.shares_shards),
+            membership=SimpleNamespace(
+                original=setting.run, folder=self.store.folder, run_key=None
+            ),
+            checkpoints=self.checkpoints,
+            directory=self._directory,
+            host=self.world.network.join(self.me),
+            guard=self.guard,
+            peer_id=self.me,
+            rng=random.Random(self.number),
+        )
+
+    def _new_context(self) -> RunContext:
+        return RunContext(
+            run=self.run,
+            signer=self.signer,
+            verify=verify_signature,
+            host=self._node.host,
+            directory=self._directory,
+            guard=self.guard,
+            rates=Rates(),
+            run_key=None,
+            options=NodeOptions(data=self.world.setting.texts[self.number]),
+            founding=self._founds,
+            has_begun=self._begun.without_us,
+            feed=self._supply.shards.feed if self._supply else None,
+            folder=self.store.folder,
+            lifecycle=_Life(),
+            refuses_work=lambda: None,
+            checkpoints=self.checkpoints,
+            rng=random.Random(f"{self.me}:{self.lives}"),
+            unix_s=trio.current_time,
+        )
 
     def receive(self, chain: Chain) -> None:
         self.chain = chain
@@ -133,15 +191,19 @@ class Volunteer:
         await self.kill()
 
     async def kill(self) -> None:
-        self.is_online = False
+        self.is_online = self.is_paused = False
         self._scope.cancel()
         self._directory.crash()
         self.world.network.crash(self.me)
         await self._ended.wait()
 
+    def progress(self) -> Progress:
+        progress = self.mode.progress()
+        return self._supply.shards.annotate(progress) if self._supply else progress
+
     def health_problem(self) -> str | None:
         """Observe the progress as the daemon's heartbeat does, and return what `status` shows."""
-        progress = self.mode.progress()
+        progress = self.progress()
         facts = Facts(
             step=progress.step,
             samples_trained=progress.samples_trained,
@@ -154,13 +216,11 @@ class Volunteer:
 
     async def _founds(self) -> bool:
         if self.run.phase_id == self.run.run_id:
-            return (self.number, self.lives) == (0, 1)
-        node = SimpleNamespace(
-            run=self.run, config=CONFIG, checkpoints=self.checkpoints, directory=self._directory,
-            membership=SimpleNamespace(original=self.world.setting.run, folder=self.store.folder),
-            peer_id=self.me, rng=random.Random(self.number),
-        )  # fmt: skip
-        return await begins_phase(cast("Any", node))
+            is_chosen = (self.number, self.lives) == (0, 1)
+        else:
+            is_chosen = await begins_phase(self._node)
+        await self._begun.look()
+        return is_chosen and self._begun.begin_here()
 
     async def _live(self, context: RunContext) -> None:
         mode, ended, phase = self.mode, self._ended, self.run.phase_id
@@ -171,6 +231,11 @@ class Volunteer:
             async with trio.open_nursery() as nursery:
                 await nursery.start(caller.run)
                 await nursery.start(self.checkpoints.run)
+                nursery.start_soon(self._begun.run, mode.progress)
+                if self._supply:
+                    nursery.start_soon(self._supply.run, mode.limits, self.is_paused)
+                if self.is_paused:
+                    await trio.sleep_forever()
                 self.checkpoints.best.restore()
                 await nursery.start(mode.run, resources)
                 await Endpoints(context.host, phase, limits=mode.limits, **shared).open(mode.wire())

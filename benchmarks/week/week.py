@@ -15,9 +15,11 @@ import torch
 import trio
 
 from benchmarks.virtual.swarm import run_virtually
+from benchmarks.week.corpus import SHARDS, at_small_scale
 from benchmarks.week.disk import Disks
 from benchmarks.week.observer import LOOK_S, SETTLE_S, Findings, Observer
-from benchmarks.week.runs import KINDS, MEMBERS_MAX, OWNER, Setting, setting_of
+from benchmarks.week.runs import KINDS, MEMBERS_MAX, OWNER, SHARDED_KINDS, Setting, setting_of
+from benchmarks.week.stalls import STALL_S
 from benchmarks.week.volunteer import Volunteer, World
 from murmura.node.amendments.drafting import Drafter, NewLength, Request
 from murmura.node.errors import NodeError
@@ -30,6 +32,8 @@ from tests.fakes.host import MemoryNetwork
 
 T = TypeVar("T")
 _EVENTS: Final = 9
+_MISHAPS: Final = 2
+_PLAYED: Final = (*KINDS, *SHARDED_KINDS, "routed")
 _END_S: Final = 6000.0
 """After the last fault. The slowest machine alone needs half of this for the whole run."""
 _DELAY_S: Final = 0.03
@@ -39,10 +43,14 @@ _FAR_DELAY_S: Final = 1.0
 
 def play(seed: int, files: Path) -> Findings:
     """Play the week of a seed. `files` is a directory for the texts, which weeks may share."""
+    kind = _PLAYED[seed % len(_PLAYED)]
+    return play_collective(kind, seed, files)
+
+
+def play_collective(kind: str, seed: int, files: Path, *, mishaps: int = _MISHAPS) -> Findings:
     torch.set_num_threads(1)
-    kind = KINDS[seed % len(KINDS)]
     setting = setting_of(kind, seed, files)
-    return in_world(setting, lambda world: Week(world, kind, random.Random(seed)).play())
+    return in_world(setting, lambda world: Week(world, kind, random.Random(seed)).play(mishaps))
 
 
 def in_world(setting: Setting, script: Callable[[World], Awaitable[T]]) -> T:
@@ -55,7 +63,7 @@ def in_world(setting: Setting, script: Callable[[World], Awaitable[T]]) -> T:
             nursery.cancel_scope.cancel()
         return result
 
-    with tempfile.TemporaryDirectory() as folder, disks.installed():
+    with tempfile.TemporaryDirectory() as folder, disks.installed(), at_small_scale():
         return run_virtually(main, Path(folder), seed=setting.run.seed)
 
 
@@ -66,7 +74,7 @@ class Week:
         self._observer = Observer(self._volunteers)
         self._acting = trio.Lock()
 
-    async def play(self) -> Findings:
+    async def play(self, mishaps: int) -> Findings:
         rng, nursery = self._rng, self._world.nursery
         nursery.start_soon(self._observer.run)
         nursery.start_soon(self._spread_amendments)
@@ -76,8 +84,15 @@ class Week:
             self._leave: 2, self._leave_one_behind: 1, self._return: 3, self._change_shift: 1,
             self._outrun: 2, self._partition: 2, self._heal: 2, self._join: 2, self._amend: 2,
         }  # fmt: skip
-        for action in rng.choices(list(actions), list(actions.values()), k=_EVENTS):
-            await trio.sleep(rng.choice((3.0, 20.0, 60.0, 120.0, SETTLE_S + 30.0)))
+        events = rng.choices(list(actions), list(actions.values()), k=_EVENTS)
+        unlucky = [self._pause, self._fill_disk, self._arrive_while_all_are_away]
+        if self._world.setting.corpus:
+            unlucky += [self._lose_shard, self._unplug_drives, self._clear_cache]
+        for mishap in rng.sample(unlucky, mishaps):  # early, while there is work left
+            events.insert(rng.randrange(3), mishap)
+        for action in events:
+            pauses_s = (3.0, 20.0, 60.0, 120.0, SETTLE_S + 30.0)
+            await trio.sleep(rng.choice(pauses_s[1:-1] if action in unlucky else pauses_s))
             async with self._acting:
                 await action()
         await self._end()
@@ -86,6 +101,7 @@ class Week:
     async def _end(self) -> None:
         async with self._acting:
             await self._heal()
+            self._repair()
             while self._offline():
                 await self._return()
         volunteers, observer = self._volunteers, self._observer
@@ -95,10 +111,14 @@ class Week:
             return all(v.active.rank == newest and v.mode.progress().finished for v in volunteers)
 
         if not await _until(have_finished, _END_S):
-            waits = (f"{v}: {v.mode.progress().waiting_for}" for v in volunteers)
+            waits = (f"{v}: {v.progress().waiting_for} {v.progress().problems}" for v in volunteers)
             observer.fail("unfinished", "; ".join(waits))
         elif not await _until(lambda: have_finished() and observer.have_one_model(), SETTLE_S):
             observer.fail("models_differing", "the final models differ")
+        elif not await _until(observer.have_stored_it, SETTLE_S):
+            observer.fail("silent_losses", "a member has not stored the final model")
+        elif not await _until(lambda: not any(v.progress().problems for v in volunteers), SETTLE_S):
+            observer.fail("false_health_reports", "a problem has outlasted its cause")
         await trio.sleep(2 * LOOK_S)  # the observer sees the last reports
 
     # --- what volunteers do ---
@@ -113,7 +133,8 @@ class Week:
 
     async def _join(self) -> None:
         """A new volunteer needs a member that gives it the run, and is on that member's side."""
-        number, hosts, rng = len(self._volunteers), self._online()[:1], self._rng
+        number, rng = len(self._volunteers), self._rng
+        hosts = (self._online() or [each for each in self._volunteers if each.is_paused])[:1]
         if number >= MEMBERS_MAX or (number and not hosts):
             return
         cost = Cost(rng.choice((0.6, 0.9, 1.3, 2.0)))
@@ -121,7 +142,7 @@ class Week:
         for other, host in itertools.product(self._volunteers, hosts):
             link = self._world.network.link(volunteer.me, other.me)
             link.cut = self._world.network.link(host.me, other.me).cut
-            is_far = self._kind == "standby" and (number + other.number) % 2
+            is_far = self._kind.endswith("standby") and (number + other.number) % 2
             link.delay_s = _FAR_DELAY_S if is_far else _DELAY_S
             _pass_on(host, volunteer)
         self._volunteers.append(volunteer)
@@ -143,13 +164,19 @@ class Week:
             await volunteer.kill()
         else:
             self._observer.note("stops", str(volunteer))
-            self._observer.stopped(volunteer, volunteer.version)
+            version = volunteer.version
             await volunteer.stop()
+            self._observer.stopped(volunteer, version)
+
+    async def _bring_online(self, volunteer: Volunteer) -> None:
+        self._observer.note("returns", str(volunteer))
+        if volunteer.is_paused:
+            await volunteer.kill()
+        volunteer.start()
 
     async def _return(self) -> None:
         for volunteer in self._offline()[: self._rng.randint(1, 2)]:
-            self._observer.note("returns", str(volunteer))
-            volunteer.start()
+            await self._bring_online(volunteer)
             await trio.sleep(self._rng.uniform(0.5, 10.0))
 
     async def _change_shift(self) -> None:
@@ -158,8 +185,7 @@ class Week:
         for volunteer in self._online():
             await self._take_offline(volunteer)
         for volunteer in returning:
-            self._observer.note("returns", str(volunteer))
-            volunteer.start()
+            await self._bring_online(volunteer)
 
     async def _outrun(self) -> None:
         """One trains on alone. The others return after it has left, and it returns last."""
@@ -181,11 +207,89 @@ class Week:
         for one, other in itertools.combinations(self._volunteers, 2):
             self._world.network.heal(one.me, other.me)
 
+    # --- mishaps ---
+
+    async def _pause(self) -> None:
+        """The senior member pauses, which may have the only copy of the corpus."""
+        for volunteer in sorted(self._online(), key=lambda each: each.number)[:1]:
+            await self._pause_node(volunteer)
+        await self._watch()
+
+    async def _pause_node(self, volunteer: Volunteer) -> None:
+        await self._take_offline(volunteer, may_kill=False)
+        self._observer.note("pauses", str(volunteer))
+        volunteer.start(paused=True)
+
+    async def _fill_disk(self) -> None:
+        for volunteer in self._online()[:1]:
+            self._observer.note("full_disks", str(volunteer))
+            self._world.disks.full.add(volunteer.store.folder)
+        await self._watch()
+
+    async def _lose_shard(self) -> None:
+        for volunteer in self._online():
+            if volunteer.drive:
+                self._observer.note("missing_shards", str(volunteer))
+                volunteer.drive.lose(*self._rng.sample(SHARDS, 2))
+                break
+        await self._watch()
+
+    async def _unplug_drives(self) -> None:
+        """All working members lose their copies. Those on standby or in reserve keep theirs."""
+        for volunteer in self._online():
+            if volunteer.drive and volunteer.progress().role == "trains":
+                self._observer.note("missing_shards", f"{volunteer}: all")
+                volunteer.drive.lose(*SHARDS)
+        await self._watch()
+
+    async def _clear_cache(self) -> None:
+        for volunteer in self._online():
+            self._observer.note("deleted_caches", str(volunteer))
+            shutil.rmtree(volunteer.store.folder / "shards", ignore_errors=True)
+        await self._watch()
+
+    async def _arrive_while_all_are_away(self) -> None:
+        """Newcomers join through a paused member that has trained."""
+        hosts = [v for v in self._online() if v.version > v.run.first_step and not v.has_full_disk]
+        if not hosts or hosts[0].chain.rank != hosts[0].active.rank:
+            return
+        await self._heal()
+        await trio.sleep(LOOK_S)
+        await self._pause_node(hosts[0])
+        for volunteer in self._online():
+            await self._take_offline(volunteer)
+        members = len(self._volunteers)
+        for _ in range(2):
+            await self._join()
+        await self._watch()
+        for newcomer in self._volunteers[members:]:
+            self._observer.note("arrivals_while_all_are_away", str(newcomer))
+            if newcomer.trained_s > 0 and newcomer.active.rank == hosts[0].active.rank:
+                self._observer.fail("silent_losses", f"{newcomer} has started the run again")
+        await self._return()
+
+    async def _watch(self) -> None:
+        """Let a mishap take effect, often for long enough to show a stall. It may then be repaired."""
+        online = [volunteer for volunteer in self._volunteers if volunteer.is_online]
+        seconds = self._rng.choice((60.0, 2 * STALL_S))
+        await _until(lambda: all(each.progress().finished for each in online), seconds)
+        if self._rng.random() < 0.5:
+            self._repair()
+
+    def _repair(self) -> None:
+        self._observer.note("repairs")
+        self._world.disks.full.clear()
+        for volunteer in self._volunteers:
+            if volunteer.drive:
+                volunteer.drive.restore()
+
     # --- what the owner does ---
 
     async def _amend(self) -> None:
         """The owner uses the founder's node, whatever state that is in."""
         owner, rng = self._volunteers[0], self._rng
+        if owner.has_full_disk:
+            return
         chain, longer = owner.chain, NewLength(24, is_added=True)
         request = rng.choice(
             (
@@ -218,14 +322,17 @@ class Week:
                     if not link(one.me, other.me).cut:
                         _pass_on(one, other)
                 for volunteer in online:
-                    if volunteer.chain.rank != volunteer.active.rank:
+                    if (
+                        volunteer.chain.rank != volunteer.active.rank
+                        and not volunteer.has_full_disk
+                    ):
                         volunteer.store.schedule(volunteer.chain)
                         await self._take_offline(volunteer, may_kill=False)
                         volunteer.start()
 
 
 def _pass_on(giver: Volunteer, taker: Volunteer) -> None:
-    if giver.chain.rank > taker.chain.rank:
+    if giver.chain.rank > taker.chain.rank and not taker.has_full_disk:
         taker.receive(giver.chain)
         for path in giver.store.files.glob(f"*{PARAMETERS_SUFFIX}"):
             shutil.copy(path, taker.store.files)
@@ -233,7 +340,7 @@ def _pass_on(giver: Volunteer, taker: Volunteer) -> None:
 
 async def _daemon_of(owner: Volunteer, *, best: bool) -> Callable[..., Any]:
     """Return the answers of a running node. Drafting cannot await, so the export comes first."""
-    exported, facts = owner.store.folder / "exported.safetensors", None
+    exported, facts = owner.store.folder / f"exported{PARAMETERS_SUFFIX}", None
     try:
         facts = await owner.mode.export(exported, {"best": best})
     except ExportRefusedError as error:

@@ -1,0 +1,105 @@
+"""A sharded corpus on two subjects, and each volunteer's copy of it."""
+
+from __future__ import annotations
+
+import functools
+import io
+import json
+import random
+import shutil
+import tomllib
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, redirect_stderr
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+from unittest import mock
+
+from benchmarks.virtual.machine import VirtualThread
+from murmura.node.cli.commands.new import run_file_for
+from murmura.protocols.run import RunSpec, ShardsSpec, run_from_plain
+from murmura.swarm.data.shards.extraction import extract
+from murmura.swarm.state.files import replacing, write_all
+
+SHARDS: Final = tuple(f"part-{number}.jsonl" for number in range(8))
+_ALPHABETS: Final = ("BDGKLMAEIOU", "0123456789+")
+_DOCUMENT_WORDS: Final = 16
+_WORD_BYTES: Final = 4
+_extracted: Final[dict[bytes, tuple[bytes, Any]]] = {}
+
+
+@functools.cache
+def sharded_run(folder: Path, *, context: int, tokens: int) -> tuple[RunSpec, Path]:
+    """Write a corpus of about this many tokens. Return a run of one shard at a time, and its path."""
+    from tests.swarm.huggingface.folders import make_folder  # loads transformers
+
+    corpus = folder / "corpus"
+    corpus.mkdir()
+    documents = tokens // (len(SHARDS) * _DOCUMENT_WORDS * (_WORD_BYTES + 1))
+    for number, name in enumerate(SHARDS):
+        (corpus / name).write_text("".join(_lines(number, documents)))
+    model = make_folder(folder / "model", weights=False, num_hidden_layers=1, hidden_size=16)
+    with (
+        redirect_stderr(io.StringIO()),
+        mock.patch.dict("os.environ", MURMURA_STATE_DIR=str(folder / "state")),
+    ):
+        text = run_file_for(str(corpus), model=str(model), shards=True, context=context, batch=8)
+    run = run_from_plain(tomllib.loads(text))
+    assert isinstance(run.data, ShardsSpec)
+    return replace(run, data=replace(run.data, mix=1)), corpus
+
+
+def _lines(shard: int, count: int) -> Iterator[str]:
+    alphabet = _ALPHABETS[shard % len(_ALPHABETS)]
+    language, rng = random.Random(alphabet), random.Random(shard)
+    words = ["".join(language.choices(alphabet, k=_WORD_BYTES)) for _ in range(12)]
+    for _ in range(count):
+        yield json.dumps({"text": " ".join(rng.choices(words, k=_DOCUMENT_WORDS))}) + "\n"
+
+
+@contextmanager
+def at_small_scale() -> Iterator[None]:
+    """Look ahead by much less than a shard, as in a real corpus, and parse each shard only once."""
+    with (
+        mock.patch("murmura.swarm.collective.workloads.prefetch._MARGIN_TOKENS", 128),
+        mock.patch("murmura.swarm.data.shards.store.extract", _extract_once),
+        mock.patch("murmura.node.assembly.shards.ComputeThread", _virtual_thread),
+        mock.patch("murmura.node.assembly.sharing.ComputeThread", _virtual_thread),
+    ):
+        yield
+
+
+def _virtual_thread(name: str, *, nice: int) -> nullcontext[VirtualThread]:
+    return nullcontext(VirtualThread())
+
+
+def _extract_once(
+    source: Path, target: Path, *, growing: Callable[[int], None], **options: Any
+) -> Any:
+    if (raw := source.read_bytes()) not in _extracted:
+        result = extract(source, target, growing=growing, **options)
+        _extracted[raw] = target.read_bytes(), result
+        return result
+    text, result = _extracted[raw]
+    growing(len(text))
+    with replacing(target) as file:
+        write_all(file, text)
+    return result
+
+
+class Drive:
+    """A volunteer's copy of the corpus, from which files may go missing."""
+
+    def __init__(self, original: Path, folder: Path) -> None:
+        self._original = original
+        self.folder = folder
+        self.restore()
+
+    def lose(self, *names: str) -> None:
+        self.shards -= set(names)
+        for name in names:
+            (self.folder / name).unlink(missing_ok=True)
+
+    def restore(self) -> None:
+        shutil.copytree(self._original, self.folder, dirs_exist_ok=True)
+        self.shards: set[str] = set(SHARDS)
