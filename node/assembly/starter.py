@@ -36,11 +36,7 @@ class TrainingStarter:
         node = self._node
         await node.run_known.wait()
         if node.begun is None:
-            # A script brings its own model, and may keep no state directory.
-            may_restart = node.config.new_swarm or node.pausing.embedded
-            folder = node.membership.folder
-            node.begun = Begun(node.run, folder, node.directory, may_restart=may_restart)
-            self._nursery.start_soon(node.begun.run, node.progress)
+            watch_beginning(node, self._nursery)
         if node.run.security.verify and node.evidence is None:
             node.evidence = evidence_of(node)
             self._nursery.start_soon(node.services.keep_running, node.evidence)
@@ -70,3 +66,10 @@ class TrainingStarter:
 
     def status(self) -> dict[str, Any]:
         return {}
+
+
+def watch_beginning(node: Node, nursery: trio.Nursery) -> None:
+    """A script may always start: it brings its own model, and may keep no state directory."""
+    may_restart = node.config.new_swarm or node.pausing.embedded
+    node.begun = Begun(node.run, node.membership.folder, node.directory, may_restart=may_restart)
+    nursery.start_soon(node.begun.run, node.progress)

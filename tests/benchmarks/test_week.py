@@ -2,7 +2,8 @@
 
 import pytest
 
-from benchmarks.week.week import play
+from benchmarks.week.runs import KINDS
+from benchmarks.week.week import play_collective
 
 QUICK = (1, 3)
 REGRESSIONS = (11, 52, 1087)
@@ -17,6 +18,6 @@ def files(tmp_path_factory):
     "seed", [*QUICK, *(pytest.param(seed, marks=pytest.mark.slow) for seed in REGRESSIONS)]
 )
 def test_no_work_is_lost_silently_and_all_end_with_one_model(files, seed):
-    findings = play(seed, files)
-    assert not findings.failures, f"python -m benchmarks.week --replay {seed}"
+    findings = play_collective(KINDS[seed % len(KINDS)], seed, files, mishaps=0)
+    assert not findings.failures
     assert findings.counts["adoptions"]

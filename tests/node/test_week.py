@@ -10,6 +10,8 @@ import trio
 from safetensors.torch import load_file
 
 from murmura.node.assembly.crediting import Crediting
+from murmura.node.assembly.starter import watch_beginning
+from murmura.protocols.founding import MODEL_HOLDER
 from murmura.protocols.moe import evidence, returning
 from murmura.swarm.state.abandoned import scan_abandoned
 from tests import virtual_time
@@ -26,6 +28,7 @@ SETTINGS = {
     "gossip": "batch_every_s = 0.1",
     "moe": "batch_every_s = 0.2\nsnapshot_every_s = 1.0\naverage_every = 1\nexperts_per_node = 8",
     "pipeline": "",
+    "collective": "",
 }
 
 
@@ -43,16 +46,16 @@ class Week:
         self._directories = {}
         self._invite, self._founder, self._count = None, None, itertools.count()
 
-    async def start(self, name, **flags):
+    async def start(self, name, *, paused=False, **flags):
         self._founder = self._founder or name
         folder = self.world.folder
         flags |= (
             {"run": str(folder / "run.toml")} if name == self._founder else {"join": self._invite}
         )
         flags |= {"data": str(folder / "text.txt"), "checkpoint_every_steps": 8}
-        await self.world.nursery.start(self._live, name, flags)
+        await self.world.nursery.start(self._live, name, flags, paused)
 
-    async def _live(self, name, flags, task_status):
+    async def _live(self, name, flags, paused, task_status):
         over = trio.Event()
         async with trio.open_nursery() as nursery:
             world = dataclasses.replace(self.world, nursery=nursery, _names=next(self._count))
@@ -65,7 +68,9 @@ class Week:
             await node.run_known.wait()
             await nursery.start(node.checkpoints.run)
             await nursery.start(Crediting(node).run)
-            self.services[name] = await train(world, node)
+            watch_beginning(node, nursery)
+            if not paused:
+                self.services[name] = await train(world, node)
             self._lives[name] = nursery.cancel_scope, over
             task_status.started()
         over.set()
@@ -79,7 +84,7 @@ class Week:
     async def kill(self, *names):
         for name in names:
             node, (scope, over) = self.nodes.pop(name), self._lives.pop(name)
-            del self.services[name]
+            self.services.pop(name, None)
             self._directories.pop(name).crash()
             self.world.network.crash(node.peer_id)
             scope.cancel()
@@ -258,6 +263,30 @@ def test_a_pipeline_that_resumes_from_a_stale_stage_keeps_the_later_step(tmp_pat
 
 
 # --- any order ---
+
+
+@slow
+@pytest.mark.parametrize("mode", ["gossip", "moe", "collective"])
+def test_newcomers_wait_while_the_only_trainer_is_paused(tmp_path, mode):
+    async def script(week):
+        await week.start("a")
+        await week.reach("a", 60)
+        await trio.sleep(1)
+        await week.stop("a")
+        await week.start("a", paused=True)
+        for _ in range(2):  # what a waiting node stores is no model either
+            await week.stop(*week.services)
+            for name in "bc":
+                await week.start(name)
+            await trio.sleep(60)
+            assert week.step("b") == week.step("c") == 0
+            assert {s.progress().waiting_for for s in week.services.values()} == {MODEL_HOLDER}
+        await week.kill("a")
+        await week.start("a")
+        await week.reach("b", 1)
+        assert week.step("b") >= 50
+
+    run(tmp_path, mode, script, steps=100_000)
 
 
 @slow

@@ -1,6 +1,7 @@
 """Members that return in any order, with the real mode and checkpoints, in virtual time."""
 
 import itertools
+import shutil
 from dataclasses import replace
 from unittest import mock
 
@@ -15,8 +16,11 @@ from benchmarks.week.volunteer import Volunteer
 from benchmarks.week.week import in_world
 from murmura.node.amendments.weights import capture
 from murmura.node.cli.commands import checkpoints
+from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.ids import PeerID
+from murmura.swarm.collective.defences.scoring import Scorer
 from murmura.swarm.state.start import parameters_file
 
 guard = pytest.mark.slow, pytest.mark.guard
@@ -105,6 +109,50 @@ def test_two_stale_members_adopt_the_model_that_a_third_has_finished(files, kind
     in_world(setting_of(kind, 1, files), script)
 
 
+def test_members_that_started_in_ignorance_adopt_the_model_of_the_real_run(files):
+    async def script(world):
+        (a,) = start(world, 0)
+        await until(lambda: a.version >= 64)
+        await a.stop()
+        await trio.sleep(300)  # the DHT forgets that training has begun
+        b, c = start(world, 1, 2)
+        await until(lambda: b.replica and b.mode.detail().get("group") == 2)
+        await b.stop()
+        await c.stop()
+        await return_together(b, c)
+        a.start()
+        await until(lambda: min(a.version, b.version, c.version) >= 64, seconds=60)
+        assert not b.replica.ancestry.knows(member_name(PeerID(b"a stranger")))
+
+    in_world(setting_of("shared", 1, files), script)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("stale", [pytest.param(2, marks=pytest.mark.guard), 1])
+def test_a_model_prevails_that_is_worse_on_the_shard_that_stale_members_are_reading(files, stale):
+    async def script(world):
+        a, *others = start(world, *range(1 + stale))
+        await until(lambda: min(each.version for each in (a, *others)) >= 16)
+        for each in others:
+            await each.stop()
+        await until(lambda: finished(a))
+        model = parameters(a)
+        await a.stop()
+        for each in others:
+            each.start()
+        await until(lambda: all(each.progress().samples_trained for each in others))
+        # On the rows in memory, the stale model seems far better to both sides.
+        with mock.patch.object(Scorer, "losses", lambda scorer, *_, **__: narrow(a, scorer)):
+            a.start()
+            await until(lambda: finished(a, *others), seconds=150)
+        assert all(torch.equal(parameters(each), model) for each in (a, *others))
+
+    def narrow(further, scorer):
+        return (9.0, 1.0) if scorer._outer is further.replica.outer else (1.0, 9.0)
+
+    in_world(setting_of("sharded", 1, files), script)
+
+
 def claim_the_end(replica):
     history = replica.histories[0]
     plan = replace(history.plan, version=STEPS)
@@ -116,7 +164,8 @@ def ruin(replica):
 
 
 @pytest.mark.parametrize("fault", ["false version", pytest.param("ruined", marks=guard)])
-def test_a_false_version_or_a_ruined_model_gets_nowhere(files, fault):
+@pytest.mark.parametrize("kind", ["shared", pytest.param("sharded", marks=pytest.mark.slow)])
+def test_a_false_version_or_a_ruined_model_gets_nowhere(files, kind, fault):
     async def script(world):
         a, b, c = await together(world)
         if fault == "ruined":
@@ -129,11 +178,17 @@ def test_a_false_version_or_a_ruined_model_gets_nowhere(files, fault):
         assert not finished(a)
         await until(lambda: len(b.replica.histories[0].members) == 3, seconds=300)
 
-    in_world(setting_of("shared", 2, files), script)
+    in_world(setting_of(kind, 2, files), script)
 
 
-@pytest.mark.parametrize("kind", [pytest.param(k, marks=guard) for k in ("shared", "own data")])
-def test_a_stranger_is_neither_followed_nor_waited_for_nor_moved_back(files, kind):
+@pytest.mark.parametrize(
+    ("kind", "remedy"),
+    [
+        *(pytest.param(k, "a member returns", marks=guard) for k in ("shared", "own data")),
+        pytest.param("shared", "join again", marks=pytest.mark.slow),
+    ],
+)
+def test_a_stranger_is_neither_followed_nor_waited_for_nor_moved_back(files, kind, remedy):
     async def script(world):
         a, b, c = await together(world)
         await b.stop()
@@ -150,8 +205,15 @@ def test_a_stranger_is_neither_followed_nor_waited_for_nor_moved_back(files, kin
         assert version + 24 <= b.version < STEPS, "b and c train at their full speed"
         assert stranger.version == STEPS
         assert "the run is split" in warnings(stranger)
-        a.start()  # a member vouches for that model by holding it
-        await until(lambda: finished(a, b, c), seconds=120)
+        if remedy == "a member returns":
+            a.start()  # it vouches for that model by holding it
+        else:
+            for each in (b, c):
+                await each.stop()
+                shutil.rmtree(each.store.folder / "checkpoints")
+            b.start()
+            c.start()
+        await until(lambda: finished(*(v for v in (a, b, c) if v.is_online)), seconds=120)
         assert torch.equal(parameters(b), parameters(stranger))
 
     in_world(setting_of(kind, 3, files), script)
