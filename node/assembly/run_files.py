@@ -77,6 +77,7 @@ class RunFiles:
         self._folder = node.membership.folder
         self._text = text_from_members(run, options_of(node.config), self._folder)
         self._left_bytes = 0
+        self._fetched: set[Path] = set()
         self._is_restoring = False
         """Training continues meanwhile, so nothing is reported as missing."""
         is_split = getattr(run.table, "stages", 1) > 1
@@ -91,20 +92,20 @@ class RunFiles:
         """Fetch all files that this node needs, waiting for members that have them."""
         self._sparse = None
         await self._fetch_missing(codec)
+        self._fetched = await trio.to_thread.run_sync(self._downloads)
 
     async def restore(self, codec: ComputeThread) -> None:
         """Fetch deleted downloads again, for exports, members and the next start. Until cancelled."""
-        expected = await trio.to_thread.run_sync(self._downloads)
-        while expected:
+        while self._fetched:
             await trio.sleep(_RESTORE_S)
-            if not expected <= await trio.to_thread.run_sync(self._downloads):
+            if missing := self._fetched - await trio.to_thread.run_sync(self._downloads):
                 self._is_restoring = True
                 try:
                     await self._fetch_missing(codec)
                 except OSError as error:
                     log.warning("deleted files not restored: %s", error)
-                else:
-                    expected = await trio.to_thread.run_sync(self._downloads)
+                else:  # what is still missing is no longer needed, such as a temporary file
+                    self._fetched -= missing - await trio.to_thread.run_sync(self._downloads)
                 finally:
                     self._is_restoring = False
 

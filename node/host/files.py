@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from murmura.node.errors import BusyError, file_error
-from murmura.swarm.state.files import publish
+from murmura.swarm.state.files import is_disk_full, publish
 
 
 def write_atomically(path: Path, data: bytes, *, mode: int = 0o600) -> None:
@@ -24,6 +24,9 @@ def write_atomically(path: Path, data: bytes, *, mode: int = 0o600) -> None:
         finally:
             Path(name).unlink(missing_ok=True)
     except OSError as error:
+        with suppress(OSError):  # a node rewrites its files when it restarts, as for a pause
+            if is_disk_full(error) and path.read_bytes() == data:
+                return
         raise file_error(error, f"cannot write {path}") from error
 
 
@@ -72,8 +75,8 @@ def exclusive(path: Path) -> Iterator[None]:
                 "give this one its own directory with --state-dir, or stop the other with `murmura drain`",
             ) from error
         file.truncate(0)
-        file.write(str(os.getpid()))
-        file.flush()
+        with suppress(OSError):  # the lock holds on a full disk too
+            os.write(file.fileno(), str(os.getpid()).encode())
         yield
         with suppress(OSError):
             file.truncate(0)

@@ -4,6 +4,7 @@ import functools
 import re
 import time
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 import torch
@@ -35,7 +36,7 @@ def start(tmp_path_factory):
     text = folder / "text.txt"
     text.write_text("".join(f"{n} green bottles\n" for n in range(400)))
 
-    def start(mode, *flags, steps=24, release=None):
+    def start(mode, *flags, steps=24, release=None, owner_flags=()):
         data = re.search(r"(?ms)^\[data\].*?(?=^\[model\])", run_file_for(str(text), context=16))[0]
         (folder / "run.toml").write_text(
             f'name = "bottles"\nmode = "{mode}"\n{data}[{mode}]\n{TABLES[mode]}\n'
@@ -43,7 +44,9 @@ def start(tmp_path_factory):
             f"[training]\nsteps = {steps}\nbatch = 4\nevaluate_every = 8\n"
             + security_table(default_key(folder / "0").peer_id)
         )
-        started.append(owner := Daemon(folder / "0", "--run", str(folder / "run.toml"), *FLAGS))
+        started.append(
+            owner := Daemon(folder / "0", "--run", str(folder / "run.toml"), *FLAGS, *owner_flags)
+        )
         owner.wait_ready()
         join = ("--join", owner.ask("invite")["invite"], "--data", str(text))
         kind = functools.partial(LocalNode, **release) if release else Daemon
@@ -149,6 +152,17 @@ def test_a_running_pipeline_resumes_from_its_last_step(start):
     for node in nodes:  # a checkpoint has the optimizer state
         assert "found checkpoints" in node.log.read_text()
         assert not list(node.paths.state_dir.rglob("earlier/*/checkpoints/stage*"))
+
+
+@pytest.mark.slow
+def test_a_paused_owner_serves_the_data_of_its_amendment(start, tmp_path):
+    owner, member = start("collective", owner_flags=["--private"])
+    owner.ask("pause")
+    until(owner, lambda status: status["life"]["state"] == "paused")
+    (text := tmp_path / "more.txt").write_text("".join(f"{n} red jars\n" for n in range(400)))
+    amend(owner, "--steps", "+8", "--data", str(text))
+    until(member, lambda status: status["services"]["amendments"]["applied"])
+    assert "libtorch" not in Path(f"/proc/{owner.process.pid}/maps").read_text()
 
 
 @pytest.mark.slow

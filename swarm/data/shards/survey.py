@@ -28,7 +28,7 @@ _SAMPLED_SHARDS: Final = 4
 _SAMPLED_BYTES: Final = 128 << 20
 """Limits on the sample. It has one shard of each format in any case."""
 _UNREADABLE_MAX: Final = 32
-"""Per format. So many suggest a wrong column, and the rest of the corpus is not downloaded."""
+"""Per format. This many suggest a wrong column, and the rest of the corpus is not downloaded."""
 _PARTS: Final = 32
 _PART_BYTES: Final = 16 << 10
 """What is tokenized of each sampled shard."""

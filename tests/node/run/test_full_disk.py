@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import errno
 import os
+import re
 from functools import partial
 
 import pytest
@@ -12,8 +13,10 @@ import torch
 import trio
 
 from benchmarks.week.disk import Disks
+from murmura.node.cli.commands.new import run_file_for
 from murmura.node.errors import LostError, NodeError
 from murmura.node.host.config import NodeConfig
+from murmura.node.host.files import write_atomically
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.room import Room
 from murmura.protocols.validation import Validation
@@ -141,6 +144,39 @@ def test_only_a_full_disk_is_waited_for(tmp_path):
     play(tmp_path, script)
 
 
+def test_a_file_that_does_not_change_needs_no_room(tmp_path, full):
+    write_atomically(tmp_path / "file", b"same")
+    full.add(tmp_path)
+    write_atomically(tmp_path / "file", b"same")
+    with pytest.raises(NodeError):
+        write_atomically(tmp_path / "file", b"other")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("mode", "table"),
+    [("collective", ""), ("pipeline", "stages = 1"), ("moe", "grid = [2]\nhidden = 8")],
+)
+def test_a_node_that_starts_on_a_full_disk_trains_once_there_is_room(tmp_path, full, mode, table):
+    (text := tmp_path / "text.txt").write_text("".join(f"{n} bottles\n" for n in range(400)))
+    data = re.search(r"(?ms)^\[data\].*?(?=^\[model\])", run_file_for(str(text), context=16))[0]
+    run = (
+        f'name = "bottles"\nmode = "{mode}"\n{data}[{mode}]\n{table}\n[training]\nsteps = 3\n'
+        "[model]\nlayers = 2\nwidth = 8\nheads = 1\ncontext = 16\n"
+    )
+
+    async def script(world):
+        node = await world.node(run=world.run_file(run), threads=1, nice=0)
+        await world.nursery.start(node.checkpoints.run)
+        full.add(node.membership.folder)
+        service = await train(world, node)
+        await eventually(lambda: "cannot store the run's tokens" in node.checkpoints.room.problem)
+        full.clear()
+        await until(service, lambda status: status["finished"] and not status["problems"])
+
+    play(tmp_path, script)
+
+
 @pytest.mark.slow
 @pytest.mark.guard
 @pytest.mark.parametrize("mode", ["collective", "gossip", "pipeline"])
@@ -153,13 +189,13 @@ def test_a_final_model_outlasts_a_full_disk_and_a_pause(tmp_path, full, mode):
     async def script(world):
         node = await world.node(run=world.run_file(text), threads=1, nice=0)
         await world.nursery.start(node.checkpoints.run)
-        full.add(node.membership.folder / "checkpoints")
-        await until(await train(world, node), finished)
+        full.add(node.membership.folder)
+        await until(service := await train(world, node), finished)
         await eventually(lambda: node.checkpoints.unwritten)
         with pytest.raises(NodeError, match="a pause would lose the final model"):
             node.pausing.pause(None)
         full.clear()
-        await eventually(lambda: not node.checkpoints.problem)
+        await eventually(lambda: not (node.checkpoints.problem or service.progress().problems))
         assert (await node.checkpoints.scan())[0].manifest.version >= 3
         assert node.pausing.pause(None)["paused"]
 

@@ -5,6 +5,7 @@ import io
 from dataclasses import replace
 
 import pytest
+import trio
 
 from murmura.node.errors import NodeError
 from murmura.swarm.data import shard_readers
@@ -12,6 +13,9 @@ from murmura.swarm.data.errors import DataError, ParserUnavailableError, Unreada
 from murmura.swarm.data.shards.opening import Opening, open_shards
 from murmura.swarm.data.shards.order import Block, Order, first_shards
 from murmura.swarm.data.shards.store import Sources
+from tests.node.nodes import invite_of, open_world
+from tests.node.test_collective import finished, train, until
+from tests.patience import PATIENCE_S
 from tests.swarm.data.shards.corpora import (
     listed,
     new_run,
@@ -100,3 +104,26 @@ def test_a_corpus_without_readable_text_is_refused(corpus, tokenizer):
         open_shards(replace(run, data=replace(run.data, column="body")))
     with pytest.raises((DataError, NodeError), match=r"part-.*'body', and 5 more"):
         new_run(corpus, tokenizer, column="body")
+
+
+@pytest.mark.slow
+def test_a_pipeline_passes_an_unreadable_shard(corpus, tokenizer, tmp_path):
+    """In real time, because virtual time does not wait for the parser process."""
+    path = corpus / f"part-{first_shards(SHARDS)[1]}.jsonl.gz"
+    path.write_bytes(path.read_bytes()[:-40])
+    text, _ = new_run(corpus, tokenizer, size=50_000, stages=2, passes=0.2)
+
+    async def main():
+        with trio.fail_after(PATIENCE_S):
+            async with open_world(tmp_path) as world:
+                first = await world.node(run=world.run_file(text), private=True, threads=1, nice=0)
+                first.data_place = str(corpus)
+                second = await world.node(join=invite_of(first), threads=1, nice=0)
+                await second.run_known.wait()
+                for service in [await train(world, node) for node in (first, second)]:
+                    status = await until(service, finished)
+                    assert not status["problems"]
+                assert path.name in str([node.progress().warnings for node in (first, second)])
+                assert not any(node.guard.faults() for node in (first, second))
+
+    trio.run(main)
