@@ -102,10 +102,11 @@ class RunFiles:
                 self._is_restoring = True
                 try:
                     await self._fetch_missing(codec)
-                except OSError as error:
-                    log.warning("deleted files not restored: %s", error)
+                except (DataError, FetchError, OSError) as error:
+                    log.info("deleted files are not restored yet: %s", error)
                 else:  # what is still missing is no longer needed, such as a temporary file
-                    self._fetched -= missing - await trio.to_thread.run_sync(self._downloads)
+                    self._fetched -= missing
+                    self._fetched |= await trio.to_thread.run_sync(self._downloads)
                 finally:
                     self._is_restoring = False
 
@@ -227,12 +228,18 @@ class RunFiles:
     async def _retry(
         self, what: str, fetch: Callable[[Sequence[PeerID]], Awaitable[object]]
     ) -> None:
+        async def attempt() -> None:
+            donors = (await shuffled_peers(self._node))[:_DONORS_MAX]
+            await self._node.checkpoints.room.write(partial(fetch, donors))
+
+        if self._is_restoring:  # `restore` starts over, because more may have been deleted
+            await attempt()
+            return
         began_s = trio.current_time()
         while True:
             self._told(f"downloading the run's {what}")
             try:
-                donors = (await shuffled_peers(self._node))[:_DONORS_MAX]
-                await self._node.checkpoints.room.write(partial(fetch, donors))
+                await attempt()
             except DataError as error:
                 await self._refuse(str(error))
             except FetchError as error:
@@ -246,9 +253,11 @@ class RunFiles:
                 self._say(f"the run's {what} cannot be stored: {error.strerror or error}")
             else:
                 return
-            await trio.sleep(_RESTORE_S if self._is_restoring else _AGAIN_S)
+            await trio.sleep(_AGAIN_S)
 
     async def _refuse(self, problem: str) -> None:
+        if self._is_restoring:
+            raise DataError(problem)
         self._say(problem)
         await trio.sleep_forever()
 
@@ -257,9 +266,6 @@ class RunFiles:
             self._tell(activity)
 
     def _say(self, problem: str) -> None:
-        if self._is_restoring:
-            log.info("a deleted file is not restored yet: %s", problem)
-            return
         if problem != self.problem:
             log.warning("not training yet: %s", problem)
         self.problem = problem

@@ -63,6 +63,7 @@ from murmura.swarm.state.transfer import FetchError
 
 log = logging.getLogger(__name__)
 
+_JOURNAL_RETRY_S: Final = 5.0
 _STEPS_LATELY: Final = 64
 """A stage applies a step at most this many steps late. Beyond that, its peer is no longer a member."""
 _REST_SHARE: Final = 1 / 3
@@ -118,6 +119,8 @@ class PipelineMode:
         self._seconds_per_step: float | None = None
         self._steps_timed, self._steps_s = 0, 0.0
         self._journal_problem = ""
+        self._unjournaled: Record | None = None
+        """The newest record, if the disk has refused it."""
         self._journal = Journal(context.folder / JOURNAL)
         self._begun = False
         self._given_up: HistoryEndsError | None = None
@@ -200,6 +203,7 @@ class PipelineMode:
             nursery.start_soon(self._superseded.run, resources.compute)
             nursery.start_soon(self._prepare_data, peer, generation.client)
             nursery.start_soon(self._presence.run)
+            nursery.start_soon(self._complete_journal)
             task_status.started()
             try:
                 await peer.rollback.due.wait()
@@ -594,6 +598,7 @@ class PipelineMode:
             return
         where = self._context.checkpoints.put_aside()
         self._journal.put_aside()
+        self._unjournaled = None
         self._steps_lately.clear()
         self._gave_up = (
             f"term {shown(came_with.epoch)} at step {came_with.step}, for term {shown(record.epoch)} at step {record.step};"
@@ -606,10 +611,20 @@ class PipelineMode:
         try:
             self._journal.append(record)
         except OSError as error:
+            if not self._journal_problem:
+                log.error("record not written to the journal: %s", error.strerror)
             self._journal_problem = f"records are not written to the journal: {error.strerror}"
-            log.error("record not written to the journal: %s", error.strerror)
+            self._unjournaled = record
         else:
             self._journal_problem = ""
+            self._unjournaled = None
+
+    async def _complete_journal(self) -> None:
+        """No later record makes up for a run's last one."""
+        while True:
+            await trio.sleep(_JOURNAL_RETRY_S)
+            if self._unjournaled is not None:
+                self._write_down(self._unjournaled)
 
     def _samples_per_second(self) -> float | None:
         if self._seconds_per_step is None:

@@ -21,6 +21,7 @@ from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.room import Room
 from murmura.protocols.validation import Validation
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.pipeline.journal import Journal
 from murmura.swarm.state.abandoned import abandoned_checkpoints
 from murmura.swarm.state.best_files import BestPart, scan_best
 from murmura.swarm.state.files import replacing
@@ -180,7 +181,9 @@ def test_a_node_that_starts_on_a_full_disk_trains_once_there_is_room(tmp_path, f
 @pytest.mark.slow
 @pytest.mark.guard
 @pytest.mark.parametrize("mode", ["collective", "gossip", "pipeline"])
-def test_a_final_model_outlasts_a_full_disk_and_a_pause(tmp_path, full, mode):
+def test_a_final_model_outlasts_a_full_disk_and_a_pause(tmp_path, monkeypatch, full, mode):
+    append = Journal.append  # it does not flush
+    monkeypatch.setattr(Journal, "append", lambda *args: disk_is_full() if full else append(*args))
     write_run(tmp_path)
     text = (tmp_path / "run.toml").read_text().replace('"collective"', f'"{mode}"')
     if mode == "pipeline":
