@@ -41,6 +41,7 @@ from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.records import run_key
 from murmura.protocols.run import ByteTransformerSpec
+from murmura.protocols.run.judging import background_of
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import Answer, Incoming, Refusal
 from murmura.swarm.calls.endpoints import HEADER_BYTES, SHORT, Endpoint
@@ -319,6 +320,8 @@ class MoeMode:
                     failed=self._stop_if_out_of_memory,
                 ),
             )
+            history = self._context.checkpoints.best.history
+            self._gossip.divergence.resume(background_of(self._run, history))
             self._begun = True
             try:
                 async with trio.open_nursery() as nursery:
@@ -349,7 +352,13 @@ class MoeMode:
             await self._context.ended()
             text = None
         self._has_data = text is not None
-        return MoeTask(self._run, text, peer.network, failed=self._step_failed)
+        return MoeTask(
+            self._run,
+            text,
+            peer.network,
+            failed=self._step_failed,
+            overflows=peer.network.overflows,
+        )
 
     async def _begin_from_start(self, learner: Learner, trunk: ComputeThread) -> bool:
         """Load the trunk of the `[start]` checkpoint, if there is one. Raises StartMisfitError."""

@@ -63,6 +63,16 @@ class Answered:
     output: Output
 
 
+@dataclass(slots=True)
+class Overflows:
+    """Counts the calls that failed because training has diverged."""
+
+    seen: int = 0
+    """In this node's own inputs or experts."""
+    reported: int = 0
+    """By other hosts, which may lie."""
+
+
 class ExpertNetwork(Protocol):
     """The interface `moe.layer` needs. All methods block; do not call them from the event loop."""
 
@@ -125,6 +135,7 @@ class RemoteExperts:
         self.absent = 0
         """Number of failed forward and backward calls."""
         self.hedged = 0
+        self.overflows = Overflows()
 
     # --- for other threads ---
 
@@ -136,6 +147,9 @@ class RemoteExperts:
     def forward(
         self, requests: Sequence[tuple[ExpertUID, Tensor]], *, out_row: tuple[int, ...]
     ) -> Sequence[Answered | None]:
+        if not all(bool(torch.isfinite(x).all()) for _, x in requests):  # hosts would blame us
+            self.overflows.seen += 1
+            return [None] * len(requests)
         asks = [functools.partial(self._forward, uid, x, out_row) for uid, x in requests]
         found: Sequence[Answered | None] = self._bridge.call(_all, asks)
         return [
@@ -264,8 +278,9 @@ class RemoteExperts:
         self.asked += 1
         try:
             answer: tuple[Message, Tensor] = await here()
-        except (Refusal, RemoteProtocolError):
+        except (Refusal, RemoteProtocolError) as error:
             self.absent += 1
+            self.overflows.seen += isinstance(error, Refusal) and error.reply.code == "diverged"
             return None
         return answer
 
@@ -311,7 +326,9 @@ class RemoteExperts:
     def _absent(self, peer: PeerID, uid: ExpertUID, why: Absent, error: Exception) -> None:
         log.debug("expert call failed: expert=%s peer=%s why=%s reason=%s", uid, peer, why, error)
         self.absent += 1
-        if not (isinstance(error, CallError) and error.code == "diverged"):  # that was the question
+        if isinstance(error, CallError) and error.code == "diverged":  # caused by the input
+            self.overflows.reported += 1
+        else:
             self.on_absent(uid, peer)
         then = self.dispatch.absent(peer, why, trio.current_time())
         if then.suspect:

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from torch import Tensor, nn
 
 from murmura.moe.errors import TooFewExpertsError
 from murmura.moe.model import auxiliary_loss, build_remote
-from murmura.moe.network import ExpertNetwork
+from murmura.moe.network import ExpertNetwork, Overflows
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, RunSpec
 from murmura.swarm.data.sequences import RunText
@@ -31,6 +33,7 @@ class MoeTask(TextTask):
 
     Args:
       failed: Called before retrying a step that found too few experts.
+      overflows: The network's counters. If overflows leave too few experts, the loss is NaN.
     """
 
     def __init__(
@@ -40,6 +43,7 @@ class MoeTask(TextTask):
         network: ExpertNetwork,
         *,
         failed: Callable[[TooFewExpertsError], None] = lambda error: None,
+        overflows: Overflows | None = None,
     ) -> None:
         super().__init__(run, text)
         assert isinstance(run.model, ByteTransformerSpec)
@@ -47,6 +51,7 @@ class MoeTask(TextTask):
         self._moe = run.settings(MoeSpec)
         self._network = network
         self._failed = failed
+        self._overflows = overflows or Overflows()
 
     def build(self, seed: int) -> nn.Module:
         return build_remote(self._model, self._moe, seed, self._network)
@@ -59,11 +64,15 @@ class MoeTask(TextTask):
         """Return the scalar mean loss, plus router losses in training. Raises TooFewExpertsError."""
         give_up_s = time.monotonic() + PATIENCE_S
         while True:
+            before = replace(self._overflows)
             try:
                 loss = super().loss(module, batch)
             except TooFewExpertsError as error:
                 self._failed(error)
-                if time.monotonic() > give_up_s:
+                is_late = time.monotonic() > give_up_s
+                if self._overflows.seen > before.seen or (is_late and self._overflows != before):
+                    return next(module.parameters()).sum() * math.nan
+                if is_late:
                     raise
                 log.warning("retrying the step: reason=%s", error)
                 check_interrupt()

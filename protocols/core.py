@@ -7,8 +7,9 @@ network, and the simulator runs the same cores on a fake one.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeVar
 
 from murmura.protocols.ids import PeerID
@@ -82,6 +83,8 @@ class Trained:
 
     now_s: float
     finite: bool
+    loss: float | None = field(default=math.nan, kw_only=True, compare=False)
+    """NaN if it is unknown, and None if the batch had no samples."""
 
 
 # --- effects ---

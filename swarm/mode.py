@@ -222,7 +222,7 @@ class Progress:
     problems: tuple[str, ...] = ()
     """Problems that need the operator's attention."""
     diverged: bool = False
-    """Training produces NaN or infinity; `problems` has the details."""
+    """Training has diverged; `problems` has the details."""
     warnings: tuple[str, ...] = ()
     """Advice that does not make the node unhealthy."""
 

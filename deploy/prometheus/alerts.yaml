@@ -42,8 +42,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "training on {{ $labels.instance }} produces NaN or infinity"
-          action: "export the model, and start a new run with a lower learning rate or a `clip_norm`"
+          summary: "training on {{ $labels.instance }} has diverged"
+          action: "lower the learning rate; `murmura status` on the node says how"
       - alert: MurmuraExpertsMissing
         expr: murmura_moe_experts_alive < murmura_moe_experts
         for: 10m

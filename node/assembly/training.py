@@ -44,9 +44,18 @@ from murmura.node.run.own_files import with_own_files
 from murmura.node.run.start import start_lines
 from murmura.node.security.evidence import EvidenceService
 from murmura.node.services import Generating, Service
+from murmura.protocols.divergence import HALTED
 from murmura.protocols.invite import check_address
 from murmura.protocols.replies import Hello
-from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec, ScriptExpertsSpec, TextSpec
+from murmura.protocols.run import (
+    HuggingFaceSpec,
+    OwnDataSpec,
+    RunSpec,
+    ScriptDataSpec,
+    ScriptExpertsSpec,
+    TextSpec,
+)
+from murmura.protocols.run.judging import loss_limits, result_problem
 from murmura.protocols.validation import best_model_warnings
 from murmura.swarm.calls import Caller
 from murmura.swarm.data.errors import DataError
@@ -252,6 +261,8 @@ class TrainingService:
                 if self._files.shards:
                     nursery.start_soon(self._files.shards.run)
                 await trio.to_thread.run_sync(node.checkpoints.best.restore)
+                limits = loss_limits(node.run, node.checkpoints.best.history)
+                node.checkpoints.best.is_collapsed = limits.is_collapsed
                 if duty := duty_of(node):
                     self._endpoints = duty.endpoints
                     await duty.relieve()
@@ -292,9 +303,11 @@ class TrainingService:
         """Return whether anything changed. A run has recovered once it passes the failed step."""
         store, step = self._node.checkpoints.best, progress.step or 0
         before = store.history.diverged_at
-        if progress.diverged and before is None:
-            store.set_diverged(step)
-        elif not progress.diverged and before is not None and (step > before or progress.finished):
+        if progress.diverged:
+            is_at_end = step + 1 >= self._node.run.training.steps  # a restart then stays halted
+            if before is None or (is_at_end and progress.waiting_for == HALTED):
+                store.set_diverged(step)
+        elif progress.in_run and before is not None and (step > before or progress.finished):
             store.set_diverged(None)
         return store.history.diverged_at != before
 
@@ -333,8 +346,22 @@ class TrainingService:
             progress = dataclasses.replace(progress, warnings=(*progress.warnings, *warnings))
         if progress.finished is None:
             at_end = progress.steps is not None and progress.step == progress.steps
-            return dataclasses.replace(progress, finished=at_end)
-        return progress
+            progress = dataclasses.replace(progress, finished=at_end)
+        return self._judge_result(progress)
+
+    def _judge_result(self, progress: Progress) -> Progress:
+        """A diverged run is not finished, except for a script, whose loop would never end."""
+        history, run = self._node.checkpoints.best.history, self._node.run
+        if not progress.finished or isinstance(run.data, ScriptDataSpec):
+            return progress
+        problems = progress.problems
+        if not progress.diverged:
+            if not (problem := result_problem(run, history, progress.held_out_loss)):
+                return progress
+            problems = (problem, *problems)
+        return dataclasses.replace(
+            progress, finished=False, diverged=True, waiting_for=HALTED, problems=problems
+        )
 
     @property
     def task_seconds(self) -> float:

@@ -126,7 +126,7 @@ _TRAINING: Final = (
     _Figure("held_out_loss", ("held_out_loss",), "Latest validation loss."),
     _Figure("samples_per_second", ("samples_per_second",), "Samples trained on."),
     _Figure("peers", ("peers",), "Known participants, including this node."),
-    _Figure("diverged", ("diverged",), "1 while training produces NaN or infinity."),
+    _Figure("diverged", ("diverged",), "1 while training has diverged."),
     _Figure("resting", ("resting",), "1 while no step is due, and nothing is wrong."),
 )
 """Metrics from `swarm.mode.Progress`, which every mode fills."""

@@ -20,6 +20,7 @@ from murmura.node.run.last_run import last_run_of
 from murmura.node.stored.experts import StoredExperts
 from murmura.node.stored.runs import StoredRun, amendments_of, stored_runs
 from murmura.protocols.run import RunSpec
+from murmura.protocols.run.judging import remedy
 from murmura.protocols.validation import ValidationHistory
 from murmura.swarm.answers.stored import stored_answers
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
@@ -117,8 +118,8 @@ def export_runs(
     histories, folder = [run.history for run in runs], runs[0].folder
     if diverged := [h.diverged_at for h in histories if h.diverged_at is not None]:
         warnings.append(
-            f"training diverged at step {min(diverged):,}, so its checkpoints may be poor; start a"
-            " new run with a lower learning rate or with gradient clipping"
+            f"training diverged at step {min(diverged):,}, so its checkpoints may be poor;"
+            f" {remedy(spec)}"
         )
     if best and spec.teaches_facts:
         warnings.append(NEWEST_IS_BEST)

@@ -427,9 +427,9 @@ class AdaptiveCollective(Collective):
         super()._miss(now_s, fragment)
         self._misses += 1
 
-    def _trained(self, *, finite: bool) -> None:
+    def _trained(self, *, finite: bool, loss: float | None) -> None:
         is_last = self.plan.version >= self.budget.steps and not self.workload.backlog
-        self.divergence.record(finite=finite, last=is_last)
+        self.divergence.record(finite=finite, loss=loss, first=not self.step, last=is_last)
         self._broken = 0 if finite else self._broken + 1
         self._roll_back |= self.divergence.halted or self._broken >= BROKEN_MAX
         self._fragment.trained += finite

@@ -473,7 +473,7 @@ class Collective:
             raise LocalProtocolError(f"{type(event).__name__} answers no job: {job}")
         match event:
             case Trained(_, finite):
-                self._trained(finite=finite)
+                self._trained(finite=finite, loss=event.loss)
             case RoundBegun(_, index, finite):
                 return self._begun(index, finite=finite)
             case MeanApplied(now_s, index, finite):
@@ -514,8 +514,9 @@ class Collective:
     def _ended_without_us(self, fragment: Fragment) -> bool:
         return fragment.version >= self._schedule.steps > fragment.round_version
 
-    def _trained(self, *, finite: bool) -> None:
-        self.divergence.record(finite=finite, last=self.step + 1 >= self._schedule.steps)
+    def _trained(self, *, finite: bool, loss: float | None) -> None:
+        is_last = self.step + 1 >= self._schedule.steps
+        self.divergence.record(finite=finite, loss=loss, first=not self.step, last=is_last)
         if self.divergence.halted:
             self._roll_back = True
             return

@@ -337,7 +337,12 @@ class Gossip:
         effects: list[GossipEffect] = []
         match event:
             case Trained(_, finite):
-                self.divergence.record(finite=finite, last=self._trained + 1 == self._steps)
+                self.divergence.record(
+                    finite=finite,
+                    loss=event.loss,
+                    first=not self._trained,
+                    last=self._trained + 1 == self._steps,
+                )
                 finite = finite and not self.divergence.halted
                 self._trained += not self.divergence.halted  # a halted run never finishes
                 self._since_snapshot += 1

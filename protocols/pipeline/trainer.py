@@ -84,6 +84,8 @@ class Trainer:
         self.step = 0
         self.lead: PeerID | None = None
         self.routes: dict[int, Route] = {}
+        self.halted = False
+        """Training has diverged, so no further work is requested."""
         self.paused = False
         self.is_relayed: IsRelayed = nobody_is_relayed
         self._view = View(())
@@ -375,7 +377,9 @@ class Trainer:
             return []
         active = sum(1 for route in self.routes.values() if not route.finished)
         claimed = sum(claim.ids.bit_count() for claim in self._claims)
-        slots = 0 if self.paused else max(0, self._in_flight_max() - active - claimed)
+        slots = (
+            0 if self.paused or self.halted else max(0, self._in_flight_max() - active - claimed)
+        )
         if slots == 0 and not repeat:
             return []
         holding = mask_of(self.routes)

@@ -149,7 +149,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
             await self._hooks.stepped()
         if self.workload.awaits_votes:
             await self.defence.let_finish(0, (ended_s - started_s) / 4)
-        self._driver.feed(replace(event, now_s=trio.current_time()))
+        self._driver.feed(replace(event, now_s=trio.current_time(), loss=trained.batch_loss))
 
     # --- 2. propose the outer gradient, 3. average it, and 4. let the defence test the mean ---
 

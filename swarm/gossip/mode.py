@@ -32,6 +32,7 @@ from murmura.swarm.state.part import Part
 from murmura.swarm.whole_model.mode import WholeModelMode
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote
+from murmura.swarm.whole_model.recovery import may_recover, probe_losses, recover
 
 log = logging.getLogger(__name__)
 
@@ -56,7 +57,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         return run.seed if run.has_own_data else peer_seed(run.seed, self._context.me)
 
     async def _open_model(self, learner: Learner, resources: Resources) -> Models:
-        resumed = await self._own.resume(learner, resources.compute)
+        resumed = await self._resume(learner, resources)
 
         def load(tensors: Mapping[str, Tensor], step: int) -> None:
             learner.load(tensors, trained=step)
@@ -65,6 +66,16 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         models = Models(learner, self._spec)
         learner.anchor = models.base
         return models
+
+    async def _resume(self, learner: Learner, resources: Resources) -> bool:
+        """Load the stored model, and return whether training continues from one."""
+        best, compute = self._context.checkpoints.best, resources.compute
+        if not (self._has_data and may_recover(self._run, best)):
+            return await self._own.resume(learner, compute)
+        baseline = await compute.run_own(probe_losses, learner)
+        if await self._own.resume(learner, compute):
+            await compute.run_own(recover, self._run, learner, best, baseline)
+        return learner.trained > 0
 
     def _open_peer(self, resources: Resources, model: Models, *, founds: bool) -> GossipPeer:
         return GossipPeer(

@@ -263,7 +263,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             self._context.contributions.accept(self._models.learner.trained, own)
             await self._hooks.stepped()
         self._hooks.trained(trained, evaluation)
-        self._driver.feed(Trained(trio.current_time(), trained.finite))
+        self._driver.feed(Trained(trio.current_time(), trained.finite, loss=trained.batch_loss))
 
     def _train_and_look(self) -> tuple[TrainedBatch, Evaluation | None]:
         """On the compute thread."""

@@ -26,8 +26,13 @@ class TrainedBatch:
     """Its size, if that may differ from the run's batch size."""
 
     @property
+    def batch_loss(self) -> float | None:
+        """The loss even of a skipped step; None if it had no samples."""
+        return self.loss if self.samples != 0 else None
+
+    @property
     def measured_loss(self) -> float | None:
-        return self.loss if self.finite and self.samples != 0 else None
+        return self.batch_loss if self.finite else None
 
 
 class Evaluator(Protocol):

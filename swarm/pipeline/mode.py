@@ -14,6 +14,7 @@ import msgpack
 import trio
 from torch import Tensor
 
+from murmura.protocols.divergence import HALTED, Divergence
 from murmura.protocols.frames import Limits
 from murmura.protocols.generation.calls import GENERATE_SERVICE
 from murmura.protocols.ids import RunID
@@ -22,6 +23,7 @@ from murmura.protocols.pipeline.restart_messages import Offer
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Record, is_of_history
+from murmura.protocols.run.judging import background_of, loss_limits
 from murmura.protocols.schema import encode
 from murmura.swarm.answers.final import FinalScore, whole_run_seconds
 from murmura.swarm.calls.endpoints import Endpoint
@@ -105,6 +107,7 @@ class PipelineMode:
         self._last_step: Record | None = None
         self._steps_lately: dict[int, Record] = {}
         """The records that committed the most recent steps, by step."""
+        self._divergence = Divergence(halts=True)
         self._complete = False
         """The run's last step is committed."""
         self._held_out: float | None = None
@@ -172,6 +175,7 @@ class PipelineMode:
             given_up=self._given_up,
         )
         self._final = FinalValidation(wanted=node_options.train and self._spec.evaluate_every > 0)
+        self._divergence.resume(background_of(self._run, context.checkpoints.best.history))
         self._score.wanted = node_options.train and self._run.has_conversations
         rng = random.Random(context.rng.getrandbits(64))
         async with (
@@ -262,7 +266,7 @@ class PipelineMode:
         peer = self._peer
         ledger = peer.ledger if peer is not None else None
         member = ledger.member if ledger is not None else None
-        diverged = peer.diverged if peer is not None else ""
+        diverged = (peer.diverged if peer is not None else "") or self._divergence.problem
         role = "" if peer is None else "trains" if not self._context.options.host else "joins"
         return Progress(
             in_run=self._last is not None,
@@ -326,7 +330,7 @@ class PipelineMode:
                 {"peer_id": str(member.peer), "stage": member.stage}
                 for member in ledger.view.members
             ],
-            "training": not peer.trainer.paused,
+            "training": not (peer.trainer.paused or peer.trainer.halted),
             "microbatches_in_flight": sum(
                 1 for route in peer.trainer.routes.values() if not route.finished
             ),
@@ -371,6 +375,8 @@ class PipelineMode:
     # --- helpers ---
 
     def _waiting_for(self, ledger: Ledger) -> str | None:
+        if self._divergence.halted and not ledger.leaving:
+            return HALTED
         if self._complete and not ledger.leaving:
             return _COMPLETE
         peer = self._peer
@@ -563,6 +569,7 @@ class PipelineMode:
             if self._is_sample_due(record):
                 self._samples.request(last=False)
         self._record_validation(record)
+        self._judge(record)
         self._write_down(record)
 
     @property
@@ -590,6 +597,16 @@ class PipelineMode:
             store.rewind(record.step)
         if (validation := validation_of(record)) is not None:
             store.record(validation)
+
+    def _judge(self, record: Record) -> None:
+        """All trainers see the same losses, so they halt at the same step without a message."""
+        divergence = self._divergence
+        if record.commits_step and record.loss is not None:
+            divergence.limits = loss_limits(self._run, self._context.checkpoints.best.history)
+            is_last = record.step >= self._spec.steps
+            divergence.record(finite=True, loss=record.loss, first=record.step == 1, last=is_last)
+        if self._peer is not None:
+            self._peer.trainer.halted = divergence.halted
 
     def _is_in(self, record: Record, came_with: Record) -> None:
         """Handle this node's admission. If it joined another history, set its files aside so that the two are never mixed."""

@@ -83,6 +83,7 @@ from murmura.protocols.pipeline.trainer_events import (
 from murmura.protocols.pipeline.view import Member, Record
 from murmura.protocols.ports import VerifySignature
 from murmura.protocols.run import RunSpec
+from murmura.protocols.run.judging import remedy
 from murmura.protocols.state_calls import StateCall
 from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import (
@@ -480,7 +481,7 @@ class PipelinePeer:
         step = self._last.step if self._last is not None else 0
         return (
             f"training has diverged in step {step + 1} ({what}) and is halted; no peer is at fault."
-            " `murmura export PATH` writes the last finite state; a lower learning rate or a clip_norm may help"
+            f" `murmura export PATH` writes the last finite state; {remedy(self.run_spec)}"
         )
 
     def counts_on(self, peer: PeerID) -> bool:

@@ -82,7 +82,10 @@ class RoutedMode:
             await resources.codec.run_own(form.check_untrusted, trained.data)
         except (DataError, DeviceError) as error:
             self._stop(str(error))
-        except (DivergedError, RemoteProtocolError) as error:
+        except DivergedError as error:
+            self._diverged = True
+            self._stop(str(error))
+        except RemoteProtocolError as error:
             self._diverged = True
             self._stop(f"{error}; the run needs a lower learning rate")
         except Exception as error:
@@ -149,6 +152,7 @@ class RoutedMode:
     def progress(self) -> Progress:
         training, replication, own = self._training, self._holding.replication, self._holding.own
         trains = self._context.options.train and not self._problem
+        problem = self._problem or training.divergence.problem
         warnings: tuple[str, ...] = ()
         if replication and own and not replication.catalog.copies:
             warnings = (_NO_COPY.format(what="withdrawal" if own.is_withdrawal else "expert"),)
@@ -166,8 +170,8 @@ class RoutedMode:
             samples_per_second=training.pace.samples_per_second,
             peers=1 + (len(replication.catalog.members) if replication else 0),
             resting=not trains or training.step is None,
-            problems=tuple(filter(None, (self._problem, unsaved, self._holding.problem))),
-            diverged=self._diverged,
+            problems=tuple(filter(None, (problem, unsaved, self._holding.problem))),
+            diverged=self._diverged or training.divergence.diverged,
             warnings=warnings,
         )
 

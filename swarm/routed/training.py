@@ -13,7 +13,9 @@ from typing import Final, cast
 import torch
 import trio
 
+from murmura.protocols.divergence import Divergence
 from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec
+from murmura.protocols.run.judging import background_of, loss_limits, result_problem
 from murmura.protocols.validation import Validation
 from murmura.swarm.data.corpus.split import Corpus, keys_digest
 from murmura.swarm.data.errors import DataError
@@ -34,14 +36,13 @@ from murmura.swarm.state.part import Part
 from murmura.swarm.whole_model.own_data import adopt_own_data
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote, own_note
+from murmura.swarm.whole_model.recovery import may_recover, probe_losses, recover
 
 log = logging.getLogger(__name__)
 
 _PART: Final = "model"
 _EXACT: Final = b"tokens:"
 """Starts the `base` of a checkpoint. Those of release 0.2.0 have a `keys_digest` instead."""
-_FAILURES_MAX: Final = 8
-"""Consecutive steps that may be skipped because they are not finite."""
 
 
 class DivergedError(Exception):
@@ -67,6 +68,7 @@ class Training:
         self._learner: Learner | None = None
         self._unwritten: tuple[Part, ...] = ()
         self.is_stopping = False
+        self.divergence = Divergence(halts=True)
         self.step: int | None = None
         self.pace = Pace(context.run.training.batch)
         self.validation_loss: float | None = None
@@ -89,9 +91,13 @@ class Training:
         learner = await compute.run_own(build)
         try:
             key = await compute.run_own(self._key, learner, task.text)
+            baseline = await compute.run_own(probe_losses, learner)
             await self._resume(learner, task.text, resources)
+            best = self._context.checkpoints.best
+            if may_recover(run, best):
+                await compute.run_own(recover, run, learner, best, baseline)
             self._learner = learner
-            await self._train(learner, resources)
+            await self._train(learner, resources, max(baseline))
             await self._hold_if_unwritten(learner, resources)
             return await compute.run_own(self._result, learner, key, form)
         finally:
@@ -143,30 +149,45 @@ class Training:
         if not has_resumed:
             await checkpoints.forget(_PART)
             checkpoints.best.rewind(-1)
+            checkpoints.best.set_diverged(None)
             await checkpoints.save_best()
         elif is_upgrade:  # so that the next correction is noticed
             part = self._own.part(learner, self._note)
             await checkpoints.offer(part, resources.compute, last=True)
 
-    async def _train(self, learner: Learner, resources: Resources) -> None:
+    async def _train(self, learner: Learner, resources: Resources, initial_loss: float) -> None:
         context, training, compute = self._context, self._run.training, resources.compute
-        failures = 0
+        store = context.checkpoints.best
+        divergence = self.divergence = Divergence(halts=True)
+        divergence.resume(background_of(self._run, store.history))
+        divergence.starts_from(initial_loss)
         while True:
             self.step, is_last = learner.trained, learner.trained >= training.steps
+            if divergence.halted:
+                # The verdict is stored first, or a restart could publish the checkpoint.
+                store.set_diverged(self.step)
+                await context.checkpoints.save_best()
+                await context.checkpoints.offer(self.parts()[0], compute, last=True)
+                raise DivergedError(divergence.problem)
             if self._run.validates and (is_last or self.step % training.evaluate_every == 0):
                 self.validation_loss = await compute.run_own(self._validate, learner)
+                divergence.limits = loss_limits(self._run, store.history)
             await context.checkpoints.offer(self.parts()[0], compute, last=is_last)
             if is_last:
+                if problem := result_problem(self._run, store.history, self.validation_loss):
+                    raise DivergedError(problem)
                 return
             if self.is_stopping:
                 await trio.sleep_forever()
             batch = await compute.run_own(learner.train_batch)
             self.pace.trained(trio.current_time(), batch.measured_loss, batch.samples)
             if batch.measured_loss is not None:
-                failures = 0
                 context.contributions.accept(learner.trained, {context.me: batch.samples or 0})
-            elif not batch.finite and (failures := failures + 1) >= _FAILURES_MAX:
-                raise DivergedError("training has diverged: its loss or gradient is not finite")
+            divergence.record(
+                finite=batch.finite,
+                loss=batch.batch_loss,
+                last=learner.trained >= training.steps,
+            )
 
     def _validate(self, learner: Learner) -> float:
         """On the compute thread."""

@@ -40,6 +40,8 @@ class BestStore:
         self._lock = threading.Lock()
         """Guards the attributes. Never held during I/O or copying."""
         self._disk_lock = threading.Lock()
+        self.is_collapsed: Callable[[float], bool] = lambda loss: False
+        """Such a model is ignored, although its loss may be just below the initial one."""
         self.clear()
 
     def clear(self) -> None:
@@ -63,6 +65,8 @@ class BestStore:
             self._stored = stored
 
     def record(self, validation: Validation) -> None:
+        if self._ignores(validation):
+            return
         with self._lock:
             self.history = self.history.with_entry(validation)
 
@@ -77,6 +81,8 @@ class BestStore:
 
     def retain(self, part: BestPart, copy: Callable[[], Mapping[str, Tensor]]) -> None:
         """Record an evaluation, and call `copy` for its parameters if it is the best one."""
+        if self._ignores(part.validation):
+            return
         is_best = self.history.with_entry(part.validation).best == part.validation
         wanted = is_best and self._folder is not None and part not in self.parts
         parameters = copy() if wanted else None
@@ -144,6 +150,9 @@ class BestStore:
             self._prune(history)
             write_history(self._folder, history)
             self._written = history
+
+    def _ignores(self, validation: Validation) -> bool:
+        return validation.step > 0 and self.is_collapsed(validation.loss)
 
     def _prune(self, history: ValidationHistory) -> None:
         stored = dict(self._stored)

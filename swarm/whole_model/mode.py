@@ -19,6 +19,7 @@ from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.run.data import AnyTextSpec
+from murmura.protocols.run.judging import background_of
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.validation import Validation
@@ -237,6 +238,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             await self._regroup()
             assert self._model is not None
             self._peer = self._open_peer(resources, self._model, founds=founds and not self._kept)
+            history = self._context.checkpoints.best.history
+            self._peer.divergence.resume(background_of(self._run, history))
             self._kept = True
             try:
                 await nursery.start(self._peer.run)

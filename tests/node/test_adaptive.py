@@ -23,6 +23,7 @@ from murmura.swarm.collective.replica import history
 from murmura.swarm.collective.replica import replica as replica
 from murmura.swarm.state.checkpoint import FOLDER, scan
 from murmura.swarm.state.start import whole_starts
+from tests.node.losses import EXPLODED, inject_loss
 from tests.node.test_collective import finished, play, until
 from tests.node.test_final_model import export, measured_loss, start
 from tests.swarm.data.corpus.runs import edited
@@ -262,8 +263,10 @@ def test_a_run_starts_from_the_checkpoint_of_another(tmp_path, steps):
 
 
 @pytest.mark.parametrize("length", [8, pytest.param(300, marks=pytest.mark.slow)])
-def test_a_diverged_run_is_reported(tmp_path, length):
-    write_run(tmp_path, steps=length, lr=1e30)
+@pytest.mark.parametrize("loss", [EXPLODED, pytest.param(math.nan, marks=pytest.mark.slow)])
+def test_a_diverged_run_is_reported(tmp_path, monkeypatch, loss, length):
+    write_run(tmp_path, steps=length)
+    inject_loss(monkeypatch, loss)
 
     async def script(world):
         _, service = await start(world, "one")

@@ -9,6 +9,7 @@ from murmura.node.assembly.terminal import end_lines
 from murmura.node.cli.entry import run as cli
 from murmura.node.cli.render import status_lines
 from murmura.node.errors import NodeError
+from tests.node.losses import collapse_at_high_rates
 from tests.node.runs import sha256_of_text
 from tests.node.test_collective import finished, play, until
 from tests.node.test_final_model import (
@@ -101,8 +102,11 @@ def test_a_damaged_best_model_is_reported_and_the_previous_one_exported(tmp_path
     assert "incomplete or damaged" in capsys.readouterr().err
 
 
-def test_the_best_model_of_a_diverged_run_is_the_untrained_one(tmp_path, capsys):
+def test_the_best_model_of_a_diverged_run_is_the_untrained_one(tmp_path, capsys, monkeypatch):
     write_run(tmp_path, "collective", steps=300, lr=1e4)
+    with (tmp_path / "run.toml").open("a") as file:  # the outer step then keeps the collapse
+        file.write("\nouter_rate = 1.0\nouter_momentum = 0.0\n")
+    collapse_at_high_rates(monkeypatch)
 
     async def script(world):
         _, service = await start(world, "one")

@@ -91,8 +91,8 @@ class Run:
     def store(self, name):
         return Store(next((self.folder / name).glob(f"**/{self.spec.run_id}")), self.spec)
 
-    def amend(self, *others, length=None, standings=(), **request):
-        """Amend on a paused node, and let it and some others enter the phase."""
+    def amend(self, *others, length=None, standings=(), stopped=False, **request):
+        """Amend on a paused or stopped node, and let it and some others enter the phase."""
 
         def paused(method, **params):
             if method == "export":
@@ -100,8 +100,8 @@ class Run:
 
         own = self.store("one")
         drafter = Drafter(
-            store=own, chain=own.newest(), daemon=paused, me=OWNER.peer_id, members=frozenset(),
-            say=print, standings=standings,
+            store=own, chain=own.newest(), daemon=None if stopped else paused, me=OWNER.peer_id,
+            members=frozenset(), say=print, standings=standings,
         )  # fmt: skip
         amendment = drafter.draft(Request(length=length and NewLength(length), **request))
         chain = drafter.chain.extended(Signed.of(amendment, OWNER), verify_signature)

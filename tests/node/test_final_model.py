@@ -21,6 +21,7 @@ from murmura.swarm.learner.learner import Learner
 from murmura.swarm.state.checkpoint import scan
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
 from murmura.swarm.state.part import PartFacts
+from tests.node.losses import EXPLODED, inject_loss
 from tests.node.nodes import invite_of
 from tests.node.runs import sha256_of_text
 from tests.node.test_collective import finished, play, train, until
@@ -169,10 +170,11 @@ def test_an_older_model_replaces_a_damaged_final_one_only_on_request(tmp_path, c
 
 
 @pytest.mark.parametrize("steps", [8, 300])
-@pytest.mark.parametrize("lr", [1e4, pytest.param(1e30, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("loss", [EXPLODED, pytest.param(math.nan, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("mode", ["collective", "gossip"])
-def test_a_diverged_run_is_unhealthy_and_not_finished(tmp_path, mode, lr, steps):
-    write_run(tmp_path, mode, steps=steps, lr=lr)
+def test_a_diverged_run_is_unhealthy_and_not_finished(tmp_path, monkeypatch, mode, loss, steps):
+    write_run(tmp_path, mode, steps=steps)
+    inject_loss(monkeypatch, loss)
 
     async def script(world):
         node, service = await start(world, "one")

@@ -13,6 +13,7 @@ from murmura.node.stored.members import known_members
 from murmura.protocols.amendments.amendment import Access
 from murmura.swarm.data.corpus.split import keys_digest
 from murmura.swarm.routed import training
+from tests.node.losses import EXPLODED, inject_loss
 
 
 @pytest.fixture(scope="module")
@@ -98,5 +99,19 @@ def test_deleted_files_and_the_experts_of_readmitted_authors_return(play):
         ann.access = Access()
         await restart(ann)
         assert ann.experts()[bob.me] == card
+
+    play(script)
+
+
+def test_a_diverged_expert_is_not_published_even_after_a_restart(play, monkeypatch):
+    async def script(ann, _):
+        inject_loss(monkeypatch, EXPLODED, steps=range(1, STEPS))
+        for _ in range(2):
+            await restart(ann)
+            progress = ann.mode.progress()
+            assert (progress.diverged, progress.finished, ann.experts()) == (True, False, {})
+        ann.correct_data()
+        await restart(ann)
+        assert ann.me in ann.experts()
 
     play(script)

@@ -1,0 +1,51 @@
+"""Applies `protocols.divergence` to a run and its validation history."""
+
+from __future__ import annotations
+
+import math
+
+from murmura.protocols.divergence import NEW_RUN, Background
+from murmura.protocols.loss_limits import BYTE_LOSS, Level, LossLimits
+from murmura.protocols.run.model import ByteTransformerSpec, HuggingFaceSpec
+from murmura.protocols.run.spec import RunSpec
+from murmura.protocols.validation import ValidationHistory
+
+
+def background_of(run: RunSpec, history: ValidationHistory) -> Background:
+    return Background(
+        steps=run.training.steps,
+        limits=loss_limits(run, history),
+        remedy=remedy(run),
+        diverged_at=history.diverged_at,
+    )
+
+
+def loss_limits(run: RunSpec, history: ValidationHistory) -> LossLimits:
+    uniform = None
+    if isinstance(run.model, HuggingFaceSpec):
+        uniform = math.log(run.model.vocabulary)
+    elif isinstance(run.model, ByteTransformerSpec):
+        uniform = BYTE_LOSS
+    if (initial := history.initial_loss(0)) is None:
+        return LossLimits(initial=uniform or BYTE_LOSS, is_assumed=True, uniform=uniform)
+    starts_uniform = LossLimits(uniform=uniform).is_collapsed(initial)
+    return LossLimits(initial=abs(initial), uniform=None if starts_uniform else uniform)
+
+
+def remedy(run: RunSpec) -> str:
+    """Return what the operator of a diverged run can do."""
+    if not run.security.owner_key or run.mode == "moe":  # experts have no earlier state
+        return NEW_RUN
+    rewind = f" --rewind {'best' if run.validates else 'STEP'}" if run.shares_steps else ""
+    return (
+        f"the owner can go back and lower the learning rate with `murmura amend{rewind} --lr RATE`"
+    )
+
+
+def result_problem(run: RunSpec, history: ValidationHistory, loss: float | None) -> str:
+    """Return a message if the final validation loss is ruined. No training loss shows the last step's effect."""
+    if loss is None and history.entries and history.entries[-1].step == run.training.steps:
+        loss = history.entries[-1].loss
+    if loss is None or loss_limits(run, history).level(loss) is not Level.RUINED:
+        return ""
+    return f"training has diverged: the final validation loss is {loss:.4g}; {remedy(run)}"

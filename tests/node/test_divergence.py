@@ -1,0 +1,99 @@
+"""Divergence without NaN, from detection to recovery: whole nodes on the in-memory network."""
+
+import math
+
+import pytest
+import trio
+
+from murmura.moe.server import ExpertServer
+from murmura.node.amendments.keys import security_table
+from murmura.node.run.file import read_run_file
+from murmura.protocols.divergence import HALTED
+from murmura.swarm.calls import Refusal
+from tests.node.losses import EXPLODED, collapse_at_high_rates, inject_loss
+from tests.node.test_collective import play, until
+from tests.node.test_continuing import OWNER, Run
+from tests.node.test_final_model import TABLES, export, measured_loss, start, write_run
+
+pytestmark = [pytest.mark.trio, pytest.mark.slow]
+
+
+def outcome(folder):
+    """Run a node until it has finished or halted for a while, and return its status."""
+    statuses = []
+
+    async def script(world):
+        _, service = await start(world, "one")
+        await until(service, lambda s: s["finished"] or s["waiting_for"] == HALTED)
+        await trio.sleep(3)
+        statuses.append(service.status())
+        await service.drain(4.0)
+
+    play(folder, script)
+    return statuses[0]
+
+
+@pytest.mark.parametrize("steps", [8, 300])
+@pytest.mark.parametrize("mode", TABLES)
+def test_an_exploded_run_halts_also_after_a_restart(tmp_path, monkeypatch, capsys, mode, steps):
+    write_run(tmp_path, mode, steps=steps)
+    inject_loss(monkeypatch, EXPLODED)
+    for _ in range(2):
+        status = outcome(tmp_path)
+        assert status["diverged"]
+        assert not status["finished"]
+        assert status["step"] < 20
+    assert export(tmp_path, command=("checkpoints", "export")) == 0
+    assert "training diverged" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("mode", TABLES)
+def test_a_spike_that_recovers_is_harmless(tmp_path, monkeypatch, mode):
+    write_run(tmp_path, mode, steps=20)
+    inject_loss(monkeypatch, EXPLODED, steps=range(3, 15))
+    status = outcome(tmp_path)
+    assert status["finished"]
+    assert not status["problems"]
+
+
+@pytest.mark.parametrize("mode", ["gossip", "pipeline"])
+def test_a_model_that_the_last_step_ruins_is_not_finished(tmp_path, monkeypatch, mode):
+    write_run(tmp_path, mode, steps=1, lr=1e4)
+    collapse_at_high_rates(monkeypatch)
+    assert "final validation loss is 5.545" in outcome(tmp_path)["problems"][0]
+    assert not outcome(tmp_path)["finished"]
+
+
+@pytest.mark.parametrize("steps", [8, 30])
+@pytest.mark.parametrize(
+    ("mode", "rewind"), [("collective", "best"), ("pipeline", "best"), ("gossip", None)]
+)
+def test_an_amendment_recovers_a_collapsed_run(tmp_path, monkeypatch, capsys, mode, rewind, steps):
+    write_run(tmp_path, mode, steps=steps, lr=1e4)
+    file = tmp_path / "run.toml"
+    table = "\nouter_rate = 1.0\nouter_momentum = 0.0\n" if mode == "collective" else "\n"
+    file.write_text(file.read_text() + table + security_table(OWNER.peer_id))
+    run = Run(tmp_path, monkeypatch)
+    run.spec = read_run_file(file)
+    collapse_at_high_rates(monkeypatch)
+    status = outcome(tmp_path)
+    assert "every token equally" in status["problems"][0]
+    assert "murmura amend" in status["problems"][0]
+    assert status["best_step"] == 0
+
+    run.amend(lr=1e-2, rewind=rewind, stopped=True)
+    status = outcome(tmp_path)
+    assert status["finished"]
+    assert not status["problems"]
+    assert export(tmp_path) == 0
+    assert "training diverged" not in capsys.readouterr().err
+    assert measured_loss(tmp_path) < math.log(256) - 0.3
+
+
+def test_experts_that_overflow_halt_the_trainer(tmp_path, monkeypatch):
+    async def overflow(*arguments):
+        raise Refusal("diverged", "the output is not finite")
+
+    write_run(tmp_path, "moe", steps=2)
+    monkeypatch.setattr(ExpertServer, "forward", overflow)
+    assert "NaN or infinity" in outcome(tmp_path)["problems"][0]
