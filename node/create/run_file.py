@@ -377,6 +377,12 @@ def _write_tuned(
         setup = fitter.choose(wanted, say)
         if setup.base_bits == 4:
             bitsandbytes()
+        if setup.stages > 1 and choices.members < 2 * setup.stages:
+            say(
+                "Warning: with one machine per stage, the run stops while any machine is away, and"
+                f" losing one machine loses the model. Use {2 * setup.stages} machines, or keep a"
+                " copy with `murmura export PATH`"
+            )
         is_split = setup.stages and has_weights
         return write(setup, weights_digest(folder, model.files) if is_split else "")
     except DataError as error:

@@ -97,6 +97,9 @@ class Candidacy:
         self.ballot = self.stand_at_s = None
         return promises
 
+    def has_promised(self, peer: PeerID) -> bool:
+        return peer in self._promises
+
     def missing(self, view: View) -> int:
         """Return the number of members that have not promised."""
         return len(view) - len(self._promises)

@@ -195,6 +195,15 @@ class Ledger:
             return self.lead.heard_too_few
         return self.waiting_because.startswith(NO_MAJORITY)
 
+    def silent(self, now_s: float) -> set[PeerID]:
+        """Return the members that are known not to respond. Only a leader or candidate hears from all."""
+        others = (peer for peer in self.view if peer != self.me)
+        if self.lead is not None:
+            return {peer for peer in others if self._detector.suspects(now_s, peer)}
+        if self.lacks_majority:
+            return {peer for peer in others if not self._candidacy.has_promised(peer)}
+        return set()
+
     @property
     def owes_step(self) -> bool:
         """Whether this member has reduced a step that the next record may commit, or may already have committed."""

@@ -18,6 +18,7 @@ from murmura.protocols.divergence import HALTED, Divergence
 from murmura.protocols.frames import Limits
 from murmura.protocols.generation.calls import GENERATE_SERVICE
 from murmura.protocols.ids import RunID
+from murmura.protocols.pipeline.holders import Holders
 from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.restart_messages import Offer
 from murmura.protocols.pipeline.settings import pipeline_of
@@ -107,6 +108,7 @@ class PipelineMode:
         self._last_step: Record | None = None
         self._steps_lately: dict[int, Record] = {}
         """The records that committed the most recent steps, by step."""
+        self._holders = Holders(self._spec.stages)
         self._divergence = Divergence(halts=True)
         self._complete = False
         """The run's last step is committed."""
@@ -383,6 +385,10 @@ class PipelineMode:
         if peer is not None and peer.restarting is not None and peer.restarting.mutes_ledger:
             return peer.restarting.core.waiting_because
         why = ledger.waiting_because or (ledger.lead.waiting_for() if ledger.lead else None)
+        if ledger.member is not None and (
+            holder := self._holders.awaited(ledger.view, ledger.silent(trio.current_time()))
+        ):
+            return f"{why}; {holder}" if why else holder
         if why is None and ledger.member is not None and not ledger.synced:
             return f"the state of stage {ledger.member.stage}, from a member that has it"
         return why
@@ -570,6 +576,7 @@ class PipelineMode:
                 self._samples.request(last=False)
         self._record_validation(record)
         self._judge(record)
+        self._holders.learned(record)
         self._write_down(record)
 
     @property

@@ -139,3 +139,14 @@ def test_the_rate_for_facts_follows_the_batch_and_not_the_number_of_facts(tmp_pa
     assert (
         rate(30, 8) == rate(300, 8) == rate(300, 32) == pytest.approx(1.41 * rate(30, 4), rel=0.05)
     )
+
+
+@pytest.mark.parametrize(("flags", "warns"), [([], True), (["--members", "4"], False)])
+def test_a_pipeline_without_replicas_warns_of_losing_a_machine(
+    tmp_path, model, capsys, flags, warns
+):
+    data = write_rows(tmp_path / "faq.jsonl", faq(20))
+    assert (
+        cli(["new", str(data), "--model", str(model), "--stages", "2", "--no-owner", *flags]) == 0
+    )
+    assert ("losing one machine loses the model" in capsys.readouterr().err) == warns
