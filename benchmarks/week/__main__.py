@@ -1,7 +1,8 @@
-"""Play seeded weeks of volunteers who come and go, and check that no work is lost.
+"""Play seeded weeks of volunteers who come and go, and check that no work is lost or stalls.
 
-The product's collective peers, checkpoints and amendment store run in one process per week, with
-simulated machines, links and DHT. Prints JSON on stdout, and exits with 1 if an invariant is broken.
+The product's collective and routed modes, shards, checkpoints and amendment store run in one process
+per week, with simulated machines, disks, links and DHT.
+Prints JSON on stdout, and exits with 1 if an invariant is broken.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from pathlib import Path
 import trio
 
 from benchmarks.week.observer import FAILURES, Findings
-from benchmarks.week.week import play
+from benchmarks.week.seeds import play
 from murmura.node.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
 

@@ -38,7 +38,7 @@ def fault_of(side: Sequence[Volunteer]) -> str:
         if _could_train(volunteer, side):
             return f"{volunteer} could train, and waits for {progress.waiting_for}"
         # An unhealthy node shows what it waits for.
-        if not progress.problems and (progress.resting or not progress.waiting_for):
+        if not volunteer.problems() and (progress.resting or not progress.waiting_for):
             return f"{volunteer} reports no problem, and waits for {progress.waiting_for}"
     return ""
 

@@ -201,6 +201,9 @@ class Volunteer:
         progress = self.mode.progress()
         return self._supply.shards.annotate(progress) if self._supply else progress
 
+    def problems(self) -> list[str]:
+        return list(filter(None, (*self.progress().problems, self.checkpoints.problem)))
+
     def health_problem(self) -> str | None:
         """Observe the progress as the daemon's heartbeat does, and return what `status` shows."""
         progress = self.progress()
@@ -237,6 +240,7 @@ class Volunteer:
                 if self.is_paused:
                     await trio.sleep_forever()
                 self.checkpoints.best.restore()
+                nursery.start_soon(self.checkpoints.keep_retrying, mode.parts, resources.compute)
                 await nursery.start(mode.run, resources)
                 await Endpoints(context.host, phase, limits=mode.limits, **shared).open(mode.wire())
         ended.set()

@@ -18,7 +18,7 @@ from benchmarks.virtual.swarm import run_virtually
 from benchmarks.week.corpus import SHARDS, at_small_scale
 from benchmarks.week.disk import Disks
 from benchmarks.week.observer import LOOK_S, SETTLE_S, Findings, Observer
-from benchmarks.week.runs import KINDS, MEMBERS_MAX, OWNER, SHARDED_KINDS, Setting, setting_of
+from benchmarks.week.runs import MEMBERS_MAX, OWNER, Setting, setting_of
 from benchmarks.week.stalls import STALL_S
 from benchmarks.week.volunteer import Volunteer, World
 from murmura.node.amendments.drafting import Drafter, NewLength, Request
@@ -33,18 +33,11 @@ from tests.fakes.host import MemoryNetwork
 T = TypeVar("T")
 _EVENTS: Final = 9
 _MISHAPS: Final = 2
-_PLAYED: Final = (*KINDS, *SHARDED_KINDS, "routed")
 _END_S: Final = 6000.0
 """After the last fault. The slowest machine alone needs half of this for the whole run."""
 _DELAY_S: Final = 0.03
 _FAR_DELAY_S: Final = 1.0
 """Averaging over such a link costs more than it saves, so the planner uses standby."""
-
-
-def play(seed: int, files: Path) -> Findings:
-    """Play the week of a seed. `files` is a directory for the texts, which weeks may share."""
-    kind = _PLAYED[seed % len(_PLAYED)]
-    return play_collective(kind, seed, files)
 
 
 def play_collective(kind: str, seed: int, files: Path, *, mishaps: int = _MISHAPS) -> Findings:
@@ -111,13 +104,13 @@ class Week:
             return all(v.active.rank == newest and v.mode.progress().finished for v in volunteers)
 
         if not await _until(have_finished, _END_S):
-            waits = (f"{v}: {v.progress().waiting_for} {v.progress().problems}" for v in volunteers)
+            waits = (f"{v}: {v.progress().waiting_for} {v.problems()}" for v in volunteers)
             observer.fail("unfinished", "; ".join(waits))
         elif not await _until(lambda: have_finished() and observer.have_one_model(), SETTLE_S):
             observer.fail("models_differing", "the final models differ")
         elif not await _until(observer.have_stored_it, SETTLE_S):
             observer.fail("silent_losses", "a member has not stored the final model")
-        elif not await _until(lambda: not any(v.progress().problems for v in volunteers), SETTLE_S):
+        elif not await _until(lambda: not any(v.problems() for v in volunteers), SETTLE_S):
             observer.fail("false_health_reports", "a problem has outlasted its cause")
         await trio.sleep(2 * LOOK_S)  # the observer sees the last reports
 
