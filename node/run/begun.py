@@ -1,7 +1,8 @@
 """Whether training has begun, so that a node without a model waits for one instead of starting again.
 
-Every node that knows it says so in the DHT, also while it is paused or only helps. Each phase of a
-run is separate. A false record delays new nodes only while no member with a model is online.
+Every node that knows it says so in the DHT, also while it is paused or only helps. An amendment that
+brings other weights to start from raises the question again. A false record delays new nodes only
+while no member with a model is online.
 """
 
 from __future__ import annotations
@@ -19,12 +20,11 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import Progress
 from murmura.swarm.presence import ANNOUNCED_S, LOOK_UP_EVERY_S
 
-_TOPIC: Final = "begun"
 _OBSERVE_S: Final = 0.5
 
 
 class Begun:
-    """What one node knows about the start of its run's phase. Two empty files keep it."""
+    """What one node knows about the start of its run. Two empty files keep it."""
 
     def __init__(
         self, run: RunSpec, folder: Path, directory: Directory, *, may_restart: bool = False
@@ -32,9 +32,10 @@ class Begun:
         self._run = run
         self._may_restart = may_restart
         self._directory = directory
-        self._key = run_key(run.phase_id, _TOPIC)
-        self._known_file = folder / f"begun-{run.phase_id.short}"
-        self._present_file = folder / f"begun-here-{run.phase_id.short}"
+        name = f"begun-{run.origin.number}-{run.first_step}"
+        self._key = run_key(run.run_id, name)
+        self._known_file = folder / name
+        self._present_file = folder / f"{name}-here"
         self._is_known = self._known_file.exists()
         self._was_present = self._present_file.exists()
         """This node was in the run from its start."""

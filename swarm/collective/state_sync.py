@@ -128,8 +128,11 @@ class StateSync:
 
     def observe(self, event: CollectiveEvent) -> None:
         """Called after the core has handled an event."""
-        if self._core.started_alone and not self._replica.ancestry.members:
-            self._replica.ancestry = self._replica.ancestry.opened()
+        core, replica = self._core, self._replica
+        # An amendment's weights do not tell who has trained them, or who has got further.
+        is_apart = core.started_alone or (core.ready and self._context.run.continues)
+        if is_apart and not (replica.version or replica.ancestry.members):
+            replica.ancestry = replica.ancestry.opened()
         if isinstance(event, StateAdopted) and self._parted_at is not None:
             step = self._replica.histories[0].version
             self._context.contributions.switch_lineage(parted_at=self._parted_at, step=step)

@@ -13,8 +13,17 @@ from murmura.swarm.mode import Progress
 from tests.fakes.directory import MemoryDht
 from tests.fakes.signer import SeededSigner
 
-RUN = SimpleNamespace(phase_id=RunID(b"a" * 32), first_step=0, amendment=None)
-REWOUND = SimpleNamespace(phase_id=RunID(b"b" * 32), first_step=10, amendment=object())
+
+def phase(*, origin=0, first_step=0, amendment=None):
+    return SimpleNamespace(
+        run_id=RunID(bytes(32)),
+        origin=SimpleNamespace(number=origin),
+        first_step=first_step,
+        amendment=amendment,
+    )
+
+
+RUN, REWOUND = phase(), phase(origin=1, amendment=object())
 TRAINING, HELPING, IDLE = Progress(in_run=True, step=50), Progress(step=50), Progress()
 
 
@@ -51,6 +60,11 @@ def test_a_node_that_never_trained_tells_newcomers_after_its_restart(meet):
 def test_a_first_member_without_a_checkpoint_may_start_again(meet):
     meet({"founder": TRAINING, "entry": IDLE})
     assert meet({"founder": IDLE, "entry": IDLE}) == {"entry"}
+
+
+def test_an_amendment_without_weights_is_no_reason_to_start_again(meet):
+    meet({"founder": TRAINING, "entry": IDLE})
+    assert "new" in meet({"entry": IDLE, "new": IDLE}, phase(amendment=object()))
 
 
 def test_the_operator_may_start_again(meet):
