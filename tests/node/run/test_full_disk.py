@@ -13,21 +13,26 @@ import torch
 import trio
 
 from benchmarks.week.disk import Disks
+from murmura.node.amendments.store import Store
+from murmura.node.assembly.amendments import Amendments
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.errors import LostError, NodeError
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.files import write_atomically
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.room import Room
+from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.validation import Validation
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.pipeline.journal import Journal
 from murmura.swarm.state.abandoned import abandoned_checkpoints
 from murmura.swarm.state.best_files import BestPart, scan_best
 from murmura.swarm.state.files import replacing
+from tests.node.nodes import invite_of
 from tests.node.run.test_checkpoints import COMPUTE, RUN, disk_is_full, part
 from tests.node.test_collective import finished, play, train, until
 from tests.node.test_text_travels import write_run
+from tests.protocols.test_amendments import EMPTY, STRANGER, amended
 
 USED, NEEDED = "a" * 64, "b" * 64
 
@@ -141,6 +146,25 @@ def test_only_a_full_disk_is_waited_for(tmp_path):
         with pytest.raises(DataError):
             await checkpoints.with_room(read)
         assert [*seen, checkpoints.problem] == ["", "waiting for disk space: no tokens", ""]
+
+    play(tmp_path, script)
+
+
+def test_an_amendment_is_stored_once_there_is_room(tmp_path, full):
+    chain = amended(EMPTY, access=Access(banned=(STRANGER.peer_id,)))
+
+    async def script(world):
+        owner = await world.node(spec=chain.original)
+        member = await world.node(join=invite_of(owner))
+        await member.run_known.wait()
+        Store(owner.membership.folder, chain.original).keep(chain)
+        full.add(member.membership.folder)
+        for service in member.checkpoints, Amendments(member), Amendments(owner):
+            await world.nursery.start(service.run)
+        await eventually(lambda: "an amendment" in member.checkpoints.unsaved)
+        full.clear()
+        await eventually(lambda: not member.checkpoints.problem)
+        assert Store(member.membership.folder, chain.original).newest().rank == chain.rank
 
     play(tmp_path, script)
 
