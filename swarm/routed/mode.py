@@ -45,6 +45,7 @@ class RoutedMode:
     def __init__(self, context: RunContext) -> None:
         self._context = context
         self._training = Training(context)
+        self._training_ended = trio.Event()
         self._holding = Holding(context)
         self._trained: Trained | None = None
         self._problem = ""
@@ -71,6 +72,7 @@ class RoutedMode:
             task_status.started()
             if form and context.options.train and self._trained is None:
                 await self._train(resources, form)
+                self._training_ended.set()
             while self._trained is not None:
                 with suppress(OSError):  # `progress` reports it
                     await context.checkpoints.with_room(self._publish)
@@ -143,9 +145,13 @@ class RoutedMode:
     async def drain(self, deadline_s: float) -> None:
         """Stop training, and let a connected member copy this node's card if none has it."""
         self._training.is_stopping = True
+        end_s = trio.current_time() + deadline_s
+        if self._training.step == self._context.run.training.steps:
+            with trio.move_on_after(deadline_s / 2):  # its expert is about to be ready
+                await self._training_ended.wait()
         with suppress(NotReadyError, OSError):  # `unsaved` reports it
             await self._publish()
-        await self._holding.drain(deadline_s)
+        await self._holding.drain(end_s - trio.current_time())
 
     # --- status ---
 

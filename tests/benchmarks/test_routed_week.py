@@ -12,6 +12,7 @@ REGRESSIONS = {
     "an allowlist is made while an author is away": 5,
     "a paused author withdraws": 6,
     "a withdrawal must prevail": 31,
+    "a node stops right after its last step": 71,
 }
 
 

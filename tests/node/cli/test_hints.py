@@ -25,6 +25,7 @@ LINE = r"murmura ((?:[a-z]|--)[^`<>|;&#)\n]*)"
 SHOWN_BY = {
     "node/assembly/": ["run"],
     "node/cli/changed_run.py": ["amend"],  # it composes that command
+    "node/cli/consent.py": ["run"],
     "node/cli/data_section.py": ["new", "run", "config data"],
     "node/cli/commands/checkpoints.py": ["checkpoints export"],
     "node/cli/model_options.py": ["chat", "serve"],
