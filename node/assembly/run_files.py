@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 
@@ -53,6 +53,9 @@ _WHAT_HELPS: Final = {
     "text": "pass a local copy with --data PATH",
 }
 _PUBLIC_TEXT: Final = "; members of a public run serve it only with --share-text"
+
+_Fetch: TypeAlias = Callable[[Sequence[PeerID]], Awaitable[object]]
+"""Downloads something from these donors."""
 
 
 class _NotNeededError(Exception):
@@ -131,7 +134,7 @@ class RunFiles:
             isinstance(model, HuggingFaceSpec)
             and await trio.Path(model.folder, PARTIAL_LIST).exists()
         ):
-            await self._retry("model", partial(self._open_sparse, model, codec))
+            await self._obtain("model", partial(self._open_sparse, model, codec))
         if self._text is not None and not self._text.exists():
             assert isinstance(data, DocumentsSpec)
             with suppress(_NotNeededError):
@@ -142,10 +145,14 @@ class RunFiles:
 
     async def fetch_stage(self, cut: Cut) -> None:
         """Fetch a pipeline stage's weights, waiting for members that have them."""
-        if (sparse := self._sparse) is not None:
-            progress = partial(self._progress, "model")
+
+        async def fetch(donors: Sequence[PeerID]) -> None:
+            assert self._sparse is not None  # `restore` may replace it between attempts
+            await self._sparse.fetch_stage(cut, donors, partial(self._progress, "model"))
+
+        if self._sparse is not None:
             try:
-                await self._retry("model", lambda donors: sparse.fetch_stage(cut, donors, progress))
+                await self._retry("model", fetch)
             finally:
                 self.problem = ""
 
@@ -169,11 +176,12 @@ class RunFiles:
         if not self._weights_sha256:
             raise DataError(f"{folder} has only part of the weights: {_WHAT_HELPS['model']}")
         files = await trio.to_thread.run_sync(check_files, folder, model.sha256, model.files)
-        self._sparse = SparseModel(
+        sparse = SparseModel(
             folder, files, self._weights_sha256, caller=node.caller, codec=codec, given=node.given,
             bytes_max=self._left_bytes,
         )  # fmt: skip
-        await self._sparse.open(donors)
+        await sparse.open(donors)
+        self._sparse = sparse
 
     async def _fetch_model(self, fetcher: FileFetcher, model: HuggingFaceSpec) -> None:
         link = partial(model_store.link_stored, sparse=bool(self._weights_sha256))
@@ -212,7 +220,7 @@ class RunFiles:
     ) -> None:
         """Fetch one file from any member, retrying until it succeeds."""
         bytes_max, progress = min(bytes_max, self._left_bytes), partial(self._progress, what)
-        await self._retry(
+        await self._obtain(
             what, partial(fetcher.fetch, path, sha256, bytes_max=bytes_max, progress=progress)
         )
         self._left_bytes -= (await trio.Path(path).stat()).st_size
@@ -225,23 +233,23 @@ class RunFiles:
         is_public_text = what == "text" and self._node.membership.run_key is None
         return _WHAT_HELPS[what] + (_PUBLIC_TEXT if is_public_text else "")
 
-    async def _retry(
-        self, what: str, fetch: Callable[[Sequence[PeerID]], Awaitable[object]]
-    ) -> None:
-        async def attempt() -> None:
-            donors = (await shuffled_peers(self._node))[:_DONORS_MAX]
-            await self._node.checkpoints.room.write(partial(fetch, donors))
+    async def _attempt(self, fetch: _Fetch) -> None:
+        donors = (await shuffled_peers(self._node))[:_DONORS_MAX]
+        await self._node.checkpoints.room.write(partial(fetch, donors))
 
-        if self._is_restoring:  # `restore` starts over, because more may have been deleted
-            await attempt()
-            return
+    async def _obtain(self, what: str, fetch: _Fetch) -> None:
+        """After a failure `restore` starts over, because more may have been deleted."""
+        await (self._attempt(fetch) if self._is_restoring else self._retry(what, fetch))
+
+    async def _retry(self, what: str, fetch: _Fetch) -> None:
         began_s = trio.current_time()
         while True:
             self._told(f"downloading the run's {what}")
             try:
-                await attempt()
+                await self._attempt(fetch)
             except DataError as error:
-                await self._refuse(str(error))
+                self._say(str(error))
+                await trio.sleep_forever()
             except FetchError as error:
                 if what == "text" and self.problem and await self.end.is_reached():
                     raise _NotNeededError from error

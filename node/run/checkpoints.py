@@ -100,8 +100,10 @@ class Checkpoints:
         self._part_problems: dict[str, str] = {}
         """Part -> a problem specific to it."""
         self.unwritten: dict[str, tuple[int, str]] = {}
-        """Part -> the version that the disk last refused, and why."""
+        """Part -> its version when it was last seen, and why the disk has refused it."""
         self._refusal = trio.Event()
+        self._in_order = trio.Lock()
+        """A repeated write must not overtake that of a later version, and hide its failure."""
         self._held_steps: dict[str, int] = {}
         """Part -> the steps of its abandoned state that waits in memory."""
         self.abandoned: list[Abandoned] = []
@@ -138,12 +140,14 @@ class Checkpoints:
         """
 
         async def attempt() -> bool:
-            for name, (version, _) in list(self.unwritten.items()):
+            for name, (version, reason) in list(self.unwritten.items()):
                 part = next((part for part in parts() if part.name == name), None)
                 if part is None or self._is_here(part):
                     self.unwritten.pop(name, None)
                 elif part.version == version:
                     await self._save(part, compute, is_urgent=False)
+                else:
+                    self.unwritten[name] = part.version, reason
             return not self.unwritten
 
         while True:
@@ -385,8 +389,9 @@ class Checkpoints:
             await self._write(part, *await self._copy(part, compute))
 
         try:
-            if not self._is_here(part):
-                await self.room.write(attempt, is_urgent=is_urgent)
+            async with self._in_order:
+                if not self._is_here(part):
+                    await self.room.write(attempt, is_urgent=is_urgent)
         except Exception as error:  # noqa: BLE001 - the next part is still written
             self._note_unwritten(part, error)
             return False
@@ -397,8 +402,9 @@ class Checkpoints:
     ) -> None:
         attempt = functools.partial(self._write, part, version, copied, facts)
         try:
-            # A draft can be committed only once.
-            await (self.room.write(attempt) if isinstance(copied, Mapping) else attempt())
+            async with self._in_order:
+                # A draft can be committed only once.
+                await (self.room.write(attempt) if isinstance(copied, Mapping) else attempt())
         except Exception as error:  # noqa: BLE001 - the boundary: other parts are still written
             self._note_unwritten(part, error)
 
