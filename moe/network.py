@@ -65,12 +65,12 @@ class Answered:
 
 @dataclass(slots=True)
 class Overflows:
-    """Counts the calls that failed because training has diverged."""
+    """Counts the calls that failed with huge or non-finite values, as after divergence."""
 
     seen: int = 0
     """In this node's own inputs or experts."""
     reported: int = 0
-    """By other hosts, which may lie."""
+    """At other hosts, which may lie."""
 
 
 class ExpertNetwork(Protocol):
@@ -339,7 +339,9 @@ class RemoteExperts:
     async def _wrong(self, peer: PeerID, reason: str) -> None:
         self.absent += 1
         if peer == self._me:
+            self.overflows.seen += 1
             return
+        self.overflows.reported += 1
         self._caller.guard.fault(peer, RemoteProtocolError(reason, peer))
         self.dispatch.failed(peer, trio.current_time(), wrong=True)
 

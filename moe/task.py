@@ -63,8 +63,8 @@ class MoeTask(TextTask):
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:
         """Return the scalar mean loss, plus router losses in training. Raises TooFewExpertsError."""
         give_up_s = time.monotonic() + PATIENCE_S
+        before = replace(self._overflows)
         while True:
-            before = replace(self._overflows)
             try:
                 loss = super().loss(module, batch)
             except TooFewExpertsError as error:

@@ -90,10 +90,14 @@ def test_an_amendment_recovers_a_collapsed_run(tmp_path, monkeypatch, capsys, mo
     assert measured_loss(tmp_path) < math.log(256) - 0.3
 
 
-def test_experts_that_overflow_halt_the_trainer(tmp_path, monkeypatch):
+@pytest.mark.parametrize("is_finite", [True, False])
+def test_experts_that_overflow_halt_the_trainer(tmp_path, monkeypatch, is_finite):
     async def overflow(*arguments):
         raise Refusal("diverged", "the output is not finite")
 
     write_run(tmp_path, "moe", steps=2)
-    monkeypatch.setattr(ExpertServer, "forward", overflow)
+    if is_finite:
+        monkeypatch.setattr("murmura.moe.layer.absurd", lambda sizes, _: range(len(sizes)))
+    else:
+        monkeypatch.setattr(ExpertServer, "forward", overflow)
     assert "NaN or infinity" in outcome(tmp_path)["problems"][0]

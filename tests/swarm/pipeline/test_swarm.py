@@ -16,6 +16,7 @@ from murmura.protocols.pipeline.messages import Accept, Accepted, Records, Reduc
 from murmura.protocols.run import AdamWSpec, RunSpec
 from murmura.protocols.state_calls import StateCall
 from murmura.swarm.export.single_file import load_model
+from murmura.swarm.pipeline import hosted_stage
 from murmura.swarm.pipeline.export import export_run
 from murmura.swarm.pipeline.reference import parameter_difference
 from murmura.swarm.state.snapshot import Snapshot
@@ -344,8 +345,14 @@ def with_rate(rate: float) -> RunSpec:
     return dataclasses.replace(run, optimizer=optimizer)
 
 
-@pytest.mark.parametrize("rate", [1e7, 1e300])
-def test_numbers_that_diverge_honestly_blame_nobody_and_lose_nothing(rate: float) -> None:
+@pytest.mark.parametrize(("rate", "loss"), [(1e-3, 1e7), (1e300, 1.0)])
+def test_numbers_that_diverge_honestly_blame_nobody_and_lose_nothing(
+    monkeypatch: pytest.MonkeyPatch, rate: float, loss: float
+) -> None:
+    """A record cannot hold that loss, and float32 cannot hold that rate."""
+    losses = hosted_stage.sequence_losses
+    monkeypatch.setattr(hosted_stage, "sequence_losses", lambda *args: losses(*args) + loss)
+
     async def main() -> None:
         async with open_swarm(with_rate(rate)) as swarm:
             nodes = await four_nodes(swarm)
