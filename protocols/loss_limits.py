@@ -16,7 +16,7 @@ _HIGH_FACTOR: Final = 2.0
 HIGH_MARGIN: Final = 3.0
 """In nats. Batches differ by this much even if the mean loss is close to zero."""
 _RUINED_FACTOR: Final = 10.0
-"""Below this multiple of a high loss, training often recovers as the learning rate decays."""
+"""From a smaller rise, training often recovers as the learning rate decays."""
 _ASSUMED_SHARE: Final = 0.25
 """One batch may be unusually easy, so it lowers an assumed initial loss only to this share."""
 _ROUNDING: Final = 5e-6
@@ -39,7 +39,13 @@ class LossLimits:
 
     @property
     def high(self) -> float:
-        return _HIGH_FACTOR * self.initial + HIGH_MARGIN
+        """Worse than uniform predictions is enough, because a frozen head bounds the loss."""
+        doubled = _HIGH_FACTOR * self.initial + HIGH_MARGIN
+        return min(doubled, max(self.initial + HIGH_MARGIN, self.uniform or doubled))
+
+    @property
+    def ruined(self) -> float:
+        return _RUINED_FACTOR * (_HIGH_FACTOR * self.initial + HIGH_MARGIN)
 
     def with_first(self, loss: float) -> LossLimits:
         """Take into account the initial model's loss on a training batch."""
@@ -50,6 +56,6 @@ class LossLimits:
         return self.uniform is not None and math.isclose(loss, self.uniform, rel_tol=_ROUNDING)
 
     def level(self, loss: float) -> Level:
-        if not math.isfinite(loss) or loss > _RUINED_FACTOR * self.high or self.is_collapsed(loss):
+        if not math.isfinite(loss) or loss > self.ruined or self.is_collapsed(loss):
             return Level.RUINED
         return Level.HIGH if loss > self.high else Level.NORMAL

@@ -44,10 +44,13 @@ def attacked(run, attack, honest=3, malicious=1, defended=True):
 
         return Machine(prepare=apply)
 
+    def has_ended(node):
+        return node.peer.finished or (not defended and node.peer.divergence.halted)
+
     async def script(swarm):
         roles = [conspiracy.watch] * honest + [conspiracy.corrupt] * malicious
         nodes = await swarm.add(dict(enumerate(map(prepare, roles))))
-        while not all(node.peer.finished for node in nodes[:honest]):
+        while not all(map(has_ended, nodes[:honest])):
             await trio.sleep(0.1)
             for node in nodes[:honest] if defended else ():
                 named.update(row["peer_id"] for row in node.peer.defence.suspects())
@@ -119,6 +122,7 @@ def test_members_with_very_different_labels_are_not_named():
 def test_these_attacks_ruin_an_unprotected_run(name):
     nodes, _, _ = attacked(EARLIER, replace(GROSS[name], rounds=range(4, 8)), 1, defended=False)
     assert nodes[0].loss > 2
+    assert not nodes[0].peer.finished
 
 
 @pytest.mark.parametrize("honest", [1, 2])

@@ -158,8 +158,7 @@ def test_one_callers_nan_spoils_nobody_elses_answer() -> None:
 def test_finite_numbers_that_are_too_large_blame_nobody() -> None:
     async def main() -> None:
         async with nodes(2) as (_, (asker, host)):
-            await host.serve(UID)
-            module = host.peer.server.hosted[UID].hosted.module
+            module = await host.serve(UID)
             module.register_forward_hook(lambda module, x, y: torch.full_like(y, torch.inf))
             assert await refused(asker, host, FORWARD, torch.full((1, WIDTH), 3e38)) == "diverged"
             assert not host.guard.faults()

@@ -123,3 +123,8 @@ def test_a_verdict_outlasts_a_restart_until_training_refutes_it():
 def test_without_validation_the_first_batch_lowers_the_limit_within_bounds():
     assumed = LossLimits(initial=12.0, is_assumed=True)
     assert [assumed.with_first(loss).high for loss in (0.0, 4.0, 20.0)] == [9.0, 11.0, 43.0]
+
+
+def test_adapters_that_are_worse_than_uniform_predictions_have_a_high_loss():
+    assert LossLimits(initial=7.0, uniform=10.8).high == 10.8
+    assert LossLimits(initial=11.0, uniform=10.8).high == 14.0
