@@ -48,8 +48,13 @@ def train(
 
     async def script(swarm: Swarm) -> Outcome:
         nodes = await swarm.add(dict.fromkeys(range(peers), Machine(upload_bytes_s=upload_bytes_s)))
-        await swarm.until(lambda: any(node.peer.finished for node in nodes))
-        first = next(node for node in nodes if node.peer.finished)
+        await swarm.until(
+            lambda: (
+                any(node.peer.finished for node in nodes)
+                or all(node.peer.divergence.halted for node in nodes)
+            )
+        )
+        first = next((node for node in nodes if node.peer.finished), nodes[0])
         return Outcome(
             loss=round(first.loss, 4),
             seconds=trio.current_time(),
