@@ -119,7 +119,9 @@ class Observer:
             saved = min(seen.saved, volunteer.run.training.steps)
             if rewinds == seen.rewinds and version < saved - _round_steps(volunteer):
                 self.fail("silent_losses", f"{volunteer} had step {saved} and resumed at {version}")
-            seen.lifecycle, seen.rewinds, seen.saved = volunteer.lives, rewinds, version
+            seen.lifecycle, seen.rewinds = volunteer.lives, rewinds
+            # It may have adopted a state already, which a full disk has refused.
+            seen.saved = min(saved, version) if volunteer.has_full_disk else version
             seen.versions.clear()
             seen.active_s = now_s
         if volunteer.has_full_disk:

@@ -3,10 +3,18 @@
 import pytest
 
 from benchmarks.week.runs import KINDS
+from benchmarks.week.seeds import play
 from benchmarks.week.week import play_collective
 
 QUICK = (1, 3)
 REGRESSIONS = (11, 52, 1087)
+WITH_MISHAPS = {
+    0: "arrivals_while_all_are_away",
+    1: "full_disks",
+    6: "full_disks",
+    20: "missing_shards",
+    31: "deleted_caches",
+}
 
 
 @pytest.fixture(scope="module")
@@ -21,3 +29,11 @@ def test_no_work_is_lost_silently_and_all_end_with_one_model(files, seed):
     findings = play_collective(KINDS[seed % len(KINDS)], seed, files, mishaps=0)
     assert not findings.failures
     assert findings.counts["adoptions"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("seed", "mishap"), WITH_MISHAPS.items())
+def test_a_mishap_neither_loses_work_nor_stalls_the_run(files, seed, mishap):
+    findings = play(seed, files)
+    assert not findings.failures, f"python -m benchmarks.week --replay {seed}"
+    assert findings.counts[mishap]
