@@ -128,9 +128,9 @@ class Volunteer:
         self.active = self.store.active()
         self.run, self.health = self.active.run, Health()
         self.checkpoints = Checkpoints(CONFIG, self.store.folder, self.run.run_id)
-        self._directory = _Directory(world, self.signer)
+        self._directory = PartitionedDirectory(world, self.signer)
         self._scope, self._ended = trio.CancelScope(), trio.Event()
-        self._compute = _Thread()
+        self._compute = SimulatedThread()
         self._begun = Begun(self.run, self.store.folder, self._directory)
         self._node = self._new_node()
         self._supply = None
@@ -173,7 +173,7 @@ class Volunteer:
             has_begun=self._begun.without_us,
             feed=self._supply.shards.feed if self._supply else None,
             folder=self.store.folder,
-            lifecycle=_Life(),
+            lifecycle=IgnoredLifecycle(),
             refuses_work=lambda: None,
             checkpoints=self.checkpoints,
             rng=random.Random(f"{self.me}:{self.lives}"),
@@ -229,7 +229,7 @@ class Volunteer:
         mode, ended, phase = self.mode, self._ended, self.run.phase_id
         shared: dict[str, Any] = {"guard": self.guard, "rates": context.rates, "run_key": None}
         caller = Caller(context.host, hello=Hello(run=phase), limits=mode.limits, **shared)
-        resources = Resources(caller, cast("Any", self._compute), cast("Any", _Thread()))
+        resources = Resources(caller, cast("Any", self._compute), cast("Any", SimulatedThread()))
         with self._scope:
             async with trio.open_nursery() as nursery:
                 await nursery.start(caller.run)
@@ -286,7 +286,7 @@ class _Learner(TimedLearner):
         return super().evaluate()  # samples are limited by the real clock
 
 
-class _Thread(VirtualThread):
+class SimulatedThread(VirtualThread):
     device, spare_bytes, speedups = "cpu", None, NO_SPEEDUPS
 
     def __init__(self) -> None:
@@ -295,7 +295,7 @@ class _Thread(VirtualThread):
         self.at_close: list[Callable[[], None]] = []
 
 
-class _Directory(MemoryDirectory):
+class PartitionedDirectory(MemoryDirectory):
     """Records from across a partition are not renewed, and so expire."""
 
     def __init__(self, world: World, signer: SeededSigner) -> None:
@@ -308,7 +308,7 @@ class _Directory(MemoryDirectory):
         return [each for each in found if not self._network.link(self.peer_id, each.owner).cut]
 
 
-class _Life:
+class IgnoredLifecycle:
     def needs_state(self, service: str, reason: str) -> None:
         pass
 

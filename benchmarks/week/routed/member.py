@@ -10,7 +10,13 @@ from typing import Any, Final, cast
 import trio
 
 from benchmarks.week.routed.run import write_faq
-from benchmarks.week.volunteer import CONFIG, World, _Directory, _Life, _Thread
+from benchmarks.week.volunteer import (
+    CONFIG,
+    IgnoredLifecycle,
+    PartitionedDirectory,
+    SimulatedThread,
+    World,
+)
 from murmura.node.host.identity import verify_signature
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.protocols.amendments.amendment import Access
@@ -84,7 +90,7 @@ class Member:
     async def start(self, *, paused: bool = False) -> None:
         world, run = self.world, self.world.setting.run
         self.checkpoints = Checkpoints(CONFIG, self.folder, run.run_id)
-        self._directory = _Directory(world, self.signer)
+        self._directory = PartitionedDirectory(world, self.signer)
         self._compute: Any = _Compute(self)
         self._scope = trio.CancelScope()
         self._ended = trio.Event()
@@ -100,7 +106,7 @@ class Member:
             options=NodeOptions(data=str(self.data)),
             founding=trio.sleep_forever,
             folder=self.folder,
-            lifecycle=_Life(),
+            lifecycle=IgnoredLifecycle(),
             refuses_work=lambda: None,
             checkpoints=self.checkpoints,
             rng=random.Random(self.number),
@@ -134,7 +140,7 @@ class Member:
         shared: dict[str, Any] = {"guard": self.guard, "rates": context.rates, "run_key": None}
         caller = Caller(context.host, hello=Hello(run=run), limits=node.limits, **shared)
         endpoints = Endpoints(context.host, run, limits=node.limits, **shared)
-        resources = Resources(caller, self._compute, cast("Any", _Thread()))
+        resources = Resources(caller, self._compute, cast("Any", SimulatedThread()))
         with self._scope:
             async with trio.open_nursery() as nursery:
                 await nursery.start(caller.run)
@@ -148,7 +154,7 @@ class Member:
         self._ended.set()
 
 
-class _Compute(_Thread):
+class _Compute(SimulatedThread):
     """Charges each training step to the virtual clock."""
 
     def __init__(self, member: Member) -> None:
