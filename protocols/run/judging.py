@@ -36,10 +36,10 @@ def remedy(run: RunSpec) -> str:
     """Return what the operator of a diverged run can do."""
     if not run.security.owner_key or run.mode == "moe":  # experts have no earlier state
         return NEW_RUN
-    rewind = f" --rewind {'best' if run.validates else 'STEP'}" if run.shares_steps else ""
-    return (
-        f"the owner can go back and lower the learning rate with `murmura amend{rewind} --lr RATE`"
-    )
+    command = "`murmura amend --lr RATE`"
+    if run.shares_steps:
+        command = f"`murmura amend --rewind {'best' if run.validates else 'STEP'} --lr RATE`"
+    return f"the owner can go back and lower the learning rate with {command}"
 
 
 def result_problem(run: RunSpec, history: ValidationHistory, loss: float | None) -> str:
