@@ -245,7 +245,8 @@ async def serve(
         raise node.fatal
     if node is not None and opened is None and not lifecycle.starts_again:
         node.checkpoints.require_written()
-        log.info("stopped: %s", terminal.checkpoint_line(node), extra=logs.DISPLAY)
+        resume = terminal.resume_command(startup.effective)
+        log.info("stopped: %s", terminal.checkpoint_line(node, resume), extra=logs.DISPLAY)
     elif node is not None and lifecycle.starts_again:
         for name, reason in node.checkpoints.unsaved.items():
             log.error("%s could not be written before the restart: %s", name, reason)

@@ -106,7 +106,14 @@ def first_lines(join: JoinCommand) -> Iterator[str]:
     yield "Ctrl-C saves a checkpoint and exits, and `murmura run` resumes; `murmura status --watch` shows more"
 
 
-def checkpoint_line(node: Node) -> str:
+def resume_command(effective: Effective) -> str:
+    """A stored invite or run file that this start has ignored would replace the run at the next."""
+    settings = map(effective.setting, ("join", "run"))
+    ignored = [f'--{each.key} ""' for each in settings if each.is_typed and not each.value]
+    return " ".join(["murmura run", *ignored])
+
+
+def checkpoint_line(node: Node, resume: str = "murmura run") -> str:
     """Describe the checkpoint on disk after a node has stopped without losing state."""
     if not node.checkpoints.enabled:
         return "no checkpoint was written, because checkpoints are turned off"
@@ -116,12 +123,10 @@ def checkpoint_line(node: Node) -> str:
     # Final rounds count beyond the last step, and experts count steps of their own.
     step = min(stored["version"], node.run.training.steps)
     if progress.step is None and not stored["written"]:
-        return f"the newest checkpoint is still that of step {step:,}; `murmura run` resumes"
+        return f"the newest checkpoint is still that of step {step:,}; `{resume}` resumes"
     if progress.step is not None and not node.run.shares_steps:
         step = progress.step
-    then = (
-        "`murmura export PATH` writes the model" if progress.finished else "`murmura run` resumes"
-    )
+    then = "`murmura export PATH` writes the model" if progress.finished else f"`{resume}` resumes"
     return f"checkpoint saved at step {step:,}; {then}"
 
 
