@@ -81,7 +81,8 @@ def with_last_run(effective: Effective) -> Effective:
         log.warning("%s is gone: resuming the run that was created from it", config.run)
     kept = paths.kept_run(RunID(last.run))
     keys = ("join", "bootstrap", "data", "data_folders")
-    unset = {key: getattr(last, key) for key in keys if not getattr(config, key)}
+    stored = {key: getattr(last, key) for key in keys}
+    unset = {key: value for key, value in stored.items() if value and not getattr(config, key)}
     file = str(kept) if last.file and kept.exists() else ""
     effective = effective.with_values("last run", run=file, **unset)
     return effective if gone else with_last_flags(effective, RunID(last.run))
