@@ -98,7 +98,10 @@ def falsify(volunteer, change):
 )
 def test_two_stale_members_adopt_the_model_that_a_third_has_finished(files, kind):
     async def script(world):
-        a, b, c = start(world, 0, 1, 2)
+        a, b = start(world, 0, 1)
+        if kind == "reserve":  # in a race for two seats, a might never become a member
+            await until(lambda: b.replica and b.mode.detail().get("group") == 2)
+        (c,) = start(world, 2)
         await until(lambda: min(a.version, max(b.version, c.version)) >= 16)
         model = await outrun(a, b, c)
         a.start()
