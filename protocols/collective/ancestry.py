@@ -2,6 +2,10 @@
 
 Recent lineage hashes cover only a few rounds. An `Ancestry` covers the whole run in little space,
 because a lineage forks only where its group changes. It follows the first fragment's rounds.
+
+A peer that starts from step 0 without founding the run cannot tell whether the run has gone on
+elsewhere. Its ancestry is *open*: anybody may be a member. It closes for good when the peer shares
+a state with one whose ancestry is closed, as the founder's is.
 """
 
 from __future__ import annotations
@@ -59,11 +63,17 @@ class Ancestry:
 
     def knows(self, name: bytes) -> bool:
         """Tell whether a peer's further model is worth a test."""
-        return any(member.name in (name, _ANYBODY) for member in self.members)
+        return self.is_open or self.until(name) is not None
+
+    @property
+    def is_open(self) -> bool:
+        return self.until(_ANYBODY) is not None
 
     def opened(self) -> Ancestry:
-        """Return the ancestry of a lineage that began apart from the run, and so knows none of it."""
         return replace(self, members=_listed({_ANYBODY: 0} | self._by_name()))
+
+    def closed(self) -> Ancestry:
+        return replace(self, members=tuple(m for m in self.members if m.name != _ANYBODY))
 
     def after(
         self, version: int, lineage_hash: bytes, group: Collection[bytes], *, is_new_group: bool
@@ -95,10 +105,10 @@ class Ancestry:
         Our members stay known, so that no holder can erase them.
         """
         members = {name: min(until, parted_at) for name, until in self._by_name().items()}
-        members.pop(_ANYBODY, None)
         members |= {name: min(until, version) for name, until in other._by_name().items()}
         periods = tuple(period for period in other.periods if period.since <= version)
-        return Ancestry(version, periods, _listed(members))
+        adopted = Ancestry(version, periods, _listed(members))
+        return adopted if self.is_open and other.is_open else adopted.closed()
 
     def _by_name(self) -> dict[bytes, int]:
         return {member.name: member.until for member in self.members}

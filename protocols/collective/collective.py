@@ -159,13 +159,11 @@ class Collective:
         self._schedule = schedule
         self._rng = rng
         self._kept = kept
-        self._founds = founds and has_data
+        self.founds = founds and has_data
         self._has_data = has_data
         self._has_begun = has_begun
         self.awaits_holder = False
         """Training has begun, and no member with a state answers."""
-        self.started_alone = False
-        """Our lineage exists only because we found nobody, so the real one may be elsewhere."""
         self._verified = verified
         self.step = step
         self.fragments = list(fragments or (Fragment() for _ in range(schedule.fragments)))
@@ -260,7 +258,7 @@ class Collective:
     def start(self, now_s: float) -> list[CollectiveEffect]:
         """Start training, or first catch up. A checkpoint of a finished run needs no catching up."""
         is_over = self.step >= self._schedule.steps and not self._last_due()
-        self.ready = is_over if self._kept else self._founds
+        self.ready = is_over if self._kept else self.founds
         if self.ready:
             self.progress.wake_at_s = now_s + CHECK_S
         else:
@@ -499,7 +497,6 @@ class Collective:
         fragment = self.fragments[index]
         fragment.adopt(taken.version, taken.hashes, counted=counted)
         self.divergence.retry()
-        self.started_alone = False
         self.rejected_in_row = 0
         if self._verified:
             fragment.trained = 0
@@ -574,7 +571,6 @@ class Collective:
             self.progress.retry(now_s, _HOLDER_POLL_S)
         elif self._may_start or self._has_final_state:
             self.ready = True
-            self.started_alone = is_alone
         else:
             self.progress.retry(now_s)
 

@@ -64,7 +64,7 @@ class Endpoints:
     async def open(self, wire: Mapping[str, Endpoint]) -> None:
         """Start dispatching to these endpoints."""
         self._open = wire
-        for name in wire.keys() - self._registered:
+        for name in sorted(wire.keys() - self._registered):
             self._registered.add(name)
             await Service(
                 self._host,

@@ -44,6 +44,8 @@ _CALL_S: Final = 8.0
 _COMPARE_S: Final = 5.0
 """The delay of a comparison, in which the other members reach the same state."""
 _CHECKSUMS_KEPT: Final = 8
+_ANCESTRIES_ASKED: Final = 2
+"""Per round. What one member knows then reaches a full group in a few rounds."""
 
 
 class Lineage:
@@ -102,6 +104,15 @@ class Lineage:
         with suppress(*CALL_FAILURES):
             return await self._ask(peer, AncestryWanted(), Ancestry)
         return None
+
+    async def group_knows_founder(self) -> bool:
+        """Ask some members of our last round whether their ancestry is closed."""
+        others = [peer for peer in self._core.fragments[0].group if peer != self._me]
+        for peer in self._rng.sample(others, min(_ANCESTRIES_ASKED, len(others))):
+            ancestry = await self.ancestry_of(peer)
+            if ancestry is not None and not ancestry.is_open:
+                return True
+        return False
 
     async def stance_of(self, peer: PeerID, status: PeerStatus) -> Stance:
         """Tell a member if we are clearly further than it is, and return its stance on that."""

@@ -320,7 +320,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
 
     async def _open(self, nursery: trio.Nursery) -> None:
         await nursery.start(self.averager.run)
-        nursery.start_soon(self.sync.lineage.run)
+        nursery.start_soon(self.sync.run)
 
     def _dispatch(self, event: events.CollectiveEvent) -> None:
         super()._dispatch(event)

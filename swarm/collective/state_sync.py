@@ -12,6 +12,7 @@ from murmura.protocols.collective.collective import Collective
 from murmura.protocols.collective.events import (
     CollectiveEvent,
     FetchState,
+    MeanApplied,
     StateAdopted,
     StateFailed,
     StateFetched,
@@ -78,6 +79,26 @@ class StateSync:
         self.final_state: bytes | None = None
         """The lineage hashes of the state that was evaluated and saved as the run's result."""
         self.repairs = 0
+        self._averaged = trio.Event()
+        # An amendment's weights do not tell who has trained them, or who has got further.
+        is_founder = core.founds and not context.run.continues
+        if not (is_founder or replica.version or replica.ancestry.members):
+            replica.ancestry = replica.ancestry.opened()
+
+    async def run(self) -> None:
+        """Compare our state with the members' until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.lineage.run)
+            if not self._context.run.continues:
+                await self._close_ancestry()
+
+    async def _close_ancestry(self) -> None:
+        while self._replica.ancestry.is_open:
+            await self._averaged.wait()
+            self._averaged = trio.Event()
+            if await self.lineage.group_knows_founder():
+                async with self._lock:
+                    self._replica.ancestry = self._replica.ancestry.closed()
 
     def wire(self) -> dict[str, Endpoint]:
         answers = {STATE_SERVICE: self._answer_state, LINEAGE_SERVICE: self.lineage.answer}
@@ -128,11 +149,8 @@ class StateSync:
 
     def observe(self, event: CollectiveEvent) -> None:
         """Called after the core has handled an event."""
-        core, replica = self._core, self._replica
-        # An amendment's weights do not tell who has trained them, or who has got further.
-        is_apart = core.started_alone or (core.ready and self._context.run.continues)
-        if is_apart and not (replica.version or replica.ancestry.members):
-            replica.ancestry = replica.ancestry.opened()
+        if isinstance(event, MeanApplied) and event.finite and event.fragment == 0:
+            self._averaged.set()
         if isinstance(event, StateAdopted) and self._parted_at is not None:
             step = self._replica.histories[0].version
             self._context.contributions.switch_lineage(parted_at=self._parted_at, step=step)

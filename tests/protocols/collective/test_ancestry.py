@@ -60,3 +60,10 @@ def test_an_adopted_ancestry_ends_at_the_adopted_state_and_keeps_our_members():
     joined = ours.replaced_by(theirs, 20, parted_at=10)
     assert [period.since for period in joined.periods] == [0, 0, 10]
     assert [joined.until(member_name(peer(number))) for number in range(3)] == [10, 20, 10]
+
+
+def test_an_adopted_ancestry_is_open_only_if_both_were():
+    ours, theirs = after(START, (0,))[0], after(START, (1,), (1,))[0]
+    assert ours.opened().replaced_by(theirs.opened(), 20, 0).is_open
+    assert not ours.opened().replaced_by(theirs, 20, 0).is_open
+    assert not ours.replaced_by(theirs.opened(), 20, 0).is_open

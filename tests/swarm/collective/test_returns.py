@@ -112,6 +112,28 @@ def test_two_stale_members_adopt_the_model_that_a_third_has_finished(files, kind
     in_world(setting_of(kind, 1, files), script)
 
 
+def is_open_to_strangers(volunteer):
+    return volunteer.replica.ancestry.knows(member_name(PeerID(b"a stranger")))
+
+
+def test_members_that_start_while_the_founder_loads_do_not_stay_open_to_strangers(files):
+    async def script(world):
+        a, b, c = start(world, 0, 1, 2)
+        resume = a.mode._resume
+
+        async def resume_slowly(replica, resources):
+            await trio.sleep(2)
+            return await resume(replica, resources)
+
+        a.mode._resume = resume_slowly
+        await until(lambda: b.replica and is_open_to_strangers(b))
+        await until(lambda: a.version >= 16 and len(a.replica.histories[0].members) == 3)
+        await trio.sleep(5)
+        assert not any(map(is_open_to_strangers, (a, b, c)))
+
+    in_world(setting_of("shared", 3, files), script)
+
+
 def test_members_that_started_in_ignorance_adopt_the_model_of_the_real_run(files):
     async def script(world):
         (a,) = start(world, 0)
@@ -123,9 +145,10 @@ def test_members_that_started_in_ignorance_adopt_the_model_of_the_real_run(files
         await b.stop()
         await c.stop()
         await return_together(b, c)
+        assert all(map(is_open_to_strangers, (b, c)))
         a.start()
         await until(lambda: min(a.version, b.version, c.version) >= 64, seconds=60)
-        assert not b.replica.ancestry.knows(member_name(PeerID(b"a stranger")))
+        assert not any(map(is_open_to_strangers, (a, b, c)))
 
     in_world(setting_of("shared", 1, files), script)
 
