@@ -280,7 +280,8 @@ class RemoteExperts:
             answer: tuple[Message, Tensor] = await here()
         except (Refusal, RemoteProtocolError) as error:
             self.absent += 1
-            self.overflows.seen += isinstance(error, Refusal) and error.reply.code == "diverged"
+            if isinstance(error, Refusal) and error.reply.code == "diverged":
+                self.overflows.seen += 1
             return None
         return answer
 

@@ -109,6 +109,10 @@ class Divergence:
         """Allow training from another peer's model. It halts again if the failures continue."""
         self.diverged = self._is_hopeless = False
 
+    def lift_halt(self) -> None:
+        """Allow further steps, and keep the verdict until they refute it."""
+        self._is_hopeless = False
+
     @property
     def halted(self) -> bool:
         return self.diverged and self._is_hopeless and self._halts

@@ -20,7 +20,12 @@ from murmura.node.assembly.node import Node
 from murmura.node.assembly.phase_start import begins_phase
 from murmura.node.assembly.run_files import RunFiles
 from murmura.node.errors import NodeError
-from murmura.node.export.options import NEWEST_IS_BEST, check_options, no_best_model
+from murmura.node.export.options import (
+    NEWEST_IS_BEST,
+    best_model_advice,
+    check_options,
+    no_best_model,
+)
 from murmura.node.history.model_card import write_credits
 from murmura.node.host.heap import trim_above
 from murmura.node.host.identity import verify_signature
@@ -441,6 +446,8 @@ class TrainingService:
                 warnings += best_model_warnings(facts["step"], self._node.run.first_step)
             else:
                 warnings += progress.warnings
+                if progress.diverged and checkpoints.enabled:
+                    warnings += best_model_advice(run, checkpoints.best.history.best)
             return facts | {"warnings": [*notes, *warnings, *progress.problems]}
         except StageMissingError as error:
             raise NodeError(

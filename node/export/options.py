@@ -7,6 +7,8 @@ from typing import Final
 
 from murmura.node.errors import NodeError
 from murmura.node.modes import info_of
+from murmura.protocols.run import RunSpec
+from murmura.protocols.validation import Validation
 
 NEWEST_IS_BEST: Final = (
     "this run teaches facts and has no validation loss, so --best takes its newest model"
@@ -29,3 +31,10 @@ def no_best_model() -> NodeError:
         "that requires checkpoints to be enabled and at least one evaluation"
         " (training.evaluate_every); `murmura export PATH` writes the newest model",
     )
+
+
+def best_model_advice(run: RunSpec, best: Validation | None) -> list[str]:
+    """Return what to tell the user who exports a diverged model, if a trained one is retained."""
+    if best is None or best.step <= run.first_step or "best" not in info_of(run.mode).options:
+        return []
+    return [f"`murmura export --best PATH` writes the best model, that of step {best.step:,}"]

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from murmura.node.control.client import open_control
 from murmura.node.errors import NodeError, NotRunningError
-from murmura.node.export.options import NEWEST_IS_BEST, check_options
+from murmura.node.export.options import NEWEST_IS_BEST, best_model_advice, check_options
 from murmura.node.history.contributions import read_ledger
 from murmura.node.history.model_card import write_credits
 from murmura.node.host.paths import Paths
@@ -135,6 +135,8 @@ def export_runs(
             path, spec, found, step=step, options=options, final=final, refused=refused
         )
         warnings += histories[0].until(facts["step"]).warnings
+        if diverged and any(run.best for run in runs):
+            warnings += best_model_advice(spec, histories[0].best)
     if not (best or diverged) and step is None and facts["step"] < spec.training.steps:
         warnings.append(
             f"this is step {facts['step']:,} of {spec.training.steps:,}, not the final model;"

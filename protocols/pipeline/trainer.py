@@ -377,9 +377,8 @@ class Trainer:
             return []
         active = sum(1 for route in self.routes.values() if not route.finished)
         claimed = sum(claim.ids.bit_count() for claim in self._claims)
-        slots = (
-            0 if self.paused or self.halted else max(0, self._in_flight_max() - active - claimed)
-        )
+        takes_work = not (self.paused or self.halted)
+        slots = max(0, self._in_flight_max() - active - claimed) if takes_work else 0
         if slots == 0 and not repeat:
             return []
         holding = mask_of(self.routes)

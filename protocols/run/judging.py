@@ -35,7 +35,7 @@ def loss_limits(run: RunSpec, history: ValidationHistory) -> LossLimits:
 def remedy(run: RunSpec) -> str:
     """Return what the operator of a diverged run can do."""
     if not run.security.owner_key or run.mode == "moe":  # experts have no earlier state
-        return NEW_RUN
+        return f"{NEW_RUN}: edit the run file, then use `murmura run FILE --start-over`"
     command = "`murmura amend --lr RATE`"
     if run.shares_steps:
         command = f"`murmura amend --rewind {'best' if run.validates else 'STEP'} --lr RATE`"

@@ -17,7 +17,7 @@ from torch import Tensor
 from murmura.protocols.divergence import HALTED, Divergence
 from murmura.protocols.frames import Limits
 from murmura.protocols.generation.calls import GENERATE_SERVICE
-from murmura.protocols.ids import RunID
+from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.pipeline.holders import Holders
 from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.restart_messages import Offer
@@ -110,6 +110,7 @@ class PipelineMode:
         """The records that committed the most recent steps, by step."""
         self._holders = Holders(self._spec.stages)
         self._divergence = Divergence(halts=True)
+        self._loss_reporters: set[PeerID] = set()
         self._complete = False
         """The run's last step is committed."""
         self._held_out: float | None = None
@@ -606,12 +607,19 @@ class PipelineMode:
             store.record(validation)
 
     def _judge(self, record: Record) -> None:
-        """All trainers see the same losses, so they halt at the same step without a message."""
+        """All trainers see the same losses, so they halt without a message.
+
+        Any replica of the last stage can falsify them, so a halt must not outlast its membership.
+        """
         divergence = self._divergence
-        if record.commits_step and record.loss is not None:
+        if record.commits_step:
             divergence.limits = loss_limits(self._run, self._context.checkpoints.best.history)
             is_last = record.step >= self._spec.steps
             divergence.record(finite=True, loss=record.loss, first=record.step == 1, last=is_last)
+        reporters = {member.peer for member in record.view.replicas(self._spec.stages - 1)}
+        if self._loss_reporters - reporters and not self._complete:
+            divergence.lift_halt()
+        self._loss_reporters = reporters
         if self._peer is not None:
             self._peer.trainer.halted = divergence.halted
 

@@ -10,8 +10,9 @@ from murmura.node.amendments.keys import security_table
 from murmura.node.run.file import read_run_file
 from murmura.protocols.divergence import HALTED
 from murmura.swarm.calls import Refusal
+from murmura.swarm.pipeline.stage_host import StageHost
 from tests.node.losses import EXPLODED, collapse_at_high_rates, inject_loss
-from tests.node.test_collective import play, until
+from tests.node.test_collective import finished, play, until
 from tests.node.test_continuing import OWNER, Run
 from tests.node.test_final_model import TABLES, export, measured_loss, start, write_run
 
@@ -101,3 +102,52 @@ def test_experts_that_overflow_halt_the_trainer(tmp_path, monkeypatch, is_finite
     else:
         monkeypatch.setattr(ExpertServer, "forward", overflow)
     assert "NaN or infinity" in outcome(tmp_path)["problems"][0]
+
+
+@pytest.mark.parametrize("is_false", [True, False])
+def test_only_true_losses_halt_a_pipeline_after_a_replica_has_left(tmp_path, monkeypatch, is_false):
+    write_run(tmp_path, "pipeline", steps=30)
+    with (tmp_path / "run.toml").open("a") as file:
+        file.write("\nreplicas_to_start = 2\n")
+    loss_sum = StageHost.loss_sum
+
+    async def script(world):
+        first, staying = await start(world, "one")
+
+        def reported(host):
+            is_sound = is_false and host._ledger().me == first.peer_id
+            return loss_sum(host) if is_sound or not host.stage.version else EXPLODED
+
+        monkeypatch.setattr(StageHost, "loss_sum", reported)
+        _, leaving = await start(world, "two", joins=first)
+        step = (await until(staying, lambda s: s["waiting_for"] == HALTED))["step"]
+        await leaving.drain(4.0)
+        if is_false:
+            assert not (await until(staying, finished))["problems"]
+        else:
+            status = await until(staying, lambda s: s["step"] > step and s["waiting_for"] == HALTED)
+            assert status["step"] < 20
+
+    play(tmp_path, script)
+
+
+@pytest.mark.parametrize("mode", TABLES)
+def test_an_export_after_divergence_names_the_best_model(tmp_path, monkeypatch, capsys, mode):
+    write_run(tmp_path, mode)
+    file = tmp_path / "run.toml"
+    file.write_text(file.read_text().replace("[training]", "[training]\nevaluate_every = 5"))
+    inject_loss(monkeypatch, EXPLODED, steps=range(8, 100))
+    has_best = mode != "moe"
+
+    async def script(world):
+        _, service = await start(world, "one")
+        await until(service, lambda s: s["waiting_for"] == HALTED)
+        if has_best:
+            await until(service, lambda s: s["best_step"])
+        assert ("--best" in str(await service.export(tmp_path / "live", {}))) == has_best
+        await service.drain(4.0)
+
+    play(tmp_path, script)
+    assert export(tmp_path) == 0
+    assert ("--best" in capsys.readouterr().err) == has_best
+    assert (export(tmp_path, "--best") == 0) == has_best
