@@ -143,10 +143,11 @@ def test_a_node_without_peers(fleet):
 
 
 @pytest.mark.parametrize("mode", ["collective", "pipeline", "gossip"])
-def test_a_model_that_diverges(fleet, mode):
-    table = TABLES[mode] + "\n[optimizer]\nlr = 1e30\nwarmup_steps = 0"
-    first = fleet.found(mode, table=table)
-    fleet.join(first)
+def test_a_model_that_diverges(fleet, tmp_path, mode):
+    launcher = (sys.executable, str(REPOSITORY / "tests/deploy/live/diverging_launcher.py"))
+    environ = environment(tmp_path) | {"PYTHONPATH": str(REPOSITORY)}
+    first = fleet.found(mode, environ=environ, command=launcher)
+    fleet.join(first, environ=environ, command=launcher)
     fleet.fires(first, "MurmuraLossIsNoNumber")
 
 

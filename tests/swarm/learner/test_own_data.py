@@ -1,6 +1,9 @@
 """The rules of a run in which each member has its own data, and one member's training."""
 
 import hashlib
+import itertools
+import math
+from types import SimpleNamespace
 
 import msgpack
 import pytest
@@ -38,8 +41,8 @@ def text(tmp_path):
     return tmp_path / "text.txt"
 
 
-def learner_of(text, lr=0.1, **data):
-    tables = {"model": MODEL, "optimizer": {"kind": "sgd", "lr": lr, "warmup_steps": 1}}
+def learner_of(text, **data):
+    tables = {"model": MODEL, "optimizer": {"kind": "sgd", "lr": 0.1, "warmup_steps": 1}}
     run = run_from_plain(RUN | tables | {"data": {"kind": "own", "pattern": str(text), **data}})
     task = open_task(run)
     return run, Learner(run, task, task.batches(0, salt=b""), seed=0)
@@ -69,8 +72,10 @@ def test_fedprox_adds_the_gradient_of_its_penalty(text):
     torch.testing.assert_close(results[1], results[0] + 0.1 * 0.5 * 2.0)
 
 
-def test_adapting_stops_early_and_never_returns_a_worse_model(text, tmp_path):
-    run, learner = learner_of(text, lr=1e5, passes_max=100)
+def test_adapting_stops_early_and_never_returns_a_worse_model(text, tmp_path, monkeypatch):
+    losses = itertools.chain([2.0], itertools.cycle([2.1, math.nan, math.inf]))
+    monkeypatch.setattr(Learner, "evaluate", lambda _: SimpleNamespace(loss=next(losses)))
+    run, learner = learner_of(text, passes_max=100)
     shared, seen = learner.hosted.parameters(), []
     personal = personalize(run, shared, tmp_path, evaluated=seen.append)
     assert (personal.best.step, len(seen)) == (0, 7)
