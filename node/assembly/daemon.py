@@ -49,6 +49,7 @@ from murmura.node.host import logs
 from murmura.node.host.clock import WallClock
 from murmura.node.host.config import Effective, NodeConfig
 from murmura.node.host.files import exclusive, kept_from_cleaners, write_atomically
+from murmura.node.host.hints import complete_hints
 from murmura.node.host.identity import Identity
 from murmura.node.host.limits import MemoryLimit, cap_library_threads, raise_descriptor_limit
 from murmura.node.host.paths import Paths
@@ -245,8 +246,7 @@ async def serve(
         raise node.fatal
     if node is not None and opened is None and not lifecycle.starts_again:
         node.checkpoints.require_written()
-        resume = terminal.resume_command(startup.effective)
-        log.info("stopped: %s", terminal.checkpoint_line(node, resume), extra=logs.DISPLAY)
+        log.info("stopped: %s", complete_hints(terminal.checkpoint_line(node)), extra=logs.DISPLAY)
     elif node is not None and lifecycle.starts_again:
         for name, reason in node.checkpoints.unsaved.items():
             log.error("%s could not be written before the restart: %s", name, reason)

@@ -15,6 +15,7 @@ import trio
 
 from murmura.node.assembly.node import Node
 from murmura.node.host.config import Effective
+from murmura.node.host.hints import complete_command, complete_hints
 from murmura.node.run.join_command import JoinCommand, join_command
 from murmura.protocols.answers import answers_text
 from murmura.protocols.lifecycle import LifecycleState
@@ -83,11 +84,12 @@ def end_lines(
     if progress.speedup is not None:
         gain = f"throughput: {progress.speedup:.1f}x this machine alone, while it took part\n"
     score = answers_text(progress.answers) if progress.answers else ""
-    answers = score and f"answers: {score}; `murmura eval` asks all rows\n"
+    answers = score and f"answers: {score}; `murmura eval --limit 0` asks all rows\n"
     use = "murmura chat" if chats else "murmura generate"
+    export = complete_command(f"murmura export {file}{suffix}")
     return (
         f"trained: {progress.steps:,} steps; this node took {duration(took_s)}{work}\n{gain}{answers}"
-        f"the model: murmura export {file}{suffix}, then {use} {file}{suffix}\n"
+        f"the model: {export}, then {use} {file}{suffix}\n"
         f"{warnings}this node keeps serving the model to its peers until you press Ctrl-C"
     )
 
@@ -106,14 +108,7 @@ def first_lines(join: JoinCommand) -> Iterator[str]:
     yield "Ctrl-C saves a checkpoint and exits, and `murmura run` resumes; `murmura status --watch` shows more"
 
 
-def resume_command(effective: Effective) -> str:
-    """A stored invite or run file that this start has ignored would replace the run at the next."""
-    settings = map(effective.setting, ("join", "run"))
-    ignored = [f'--{each.key} ""' for each in settings if each.is_typed and not each.value]
-    return " ".join(["murmura run", *ignored])
-
-
-def checkpoint_line(node: Node, resume: str = "murmura run") -> str:
+def checkpoint_line(node: Node) -> str:
     """Describe the checkpoint on disk after a node has stopped without losing state."""
     if not node.checkpoints.enabled:
         return "no checkpoint was written, because checkpoints are turned off"
@@ -123,10 +118,12 @@ def checkpoint_line(node: Node, resume: str = "murmura run") -> str:
     # Final rounds count beyond the last step, and experts count steps of their own.
     step = min(stored["version"], node.run.training.steps)
     if progress.step is None and not stored["written"]:
-        return f"the newest checkpoint is still that of step {step:,}; `{resume}` resumes"
+        return f"the newest checkpoint is still that of step {step:,}; `murmura run` resumes"
     if progress.step is not None and not node.run.shares_steps:
         step = progress.step
-    then = "`murmura export PATH` writes the model" if progress.finished else f"`{resume}` resumes"
+    then = (
+        "`murmura export PATH` writes the model" if progress.finished else "`murmura run` resumes"
+    )
     return f"checkpoint saved at step {step:,}; {then}"
 
 
@@ -166,5 +163,5 @@ async def show(node: Node) -> None:
 
 def _say(text: str) -> None:
     with suppress(OSError):  # the terminal may be closed
-        sys.stdout.write(f"{text}\n")
+        sys.stdout.write(f"{complete_hints(text)}\n")
         sys.stdout.flush()

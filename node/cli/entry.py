@@ -14,6 +14,7 @@ import click
 
 from murmura.node import exit_codes
 from murmura.node.errors import ControlError, NodeError, file_error
+from murmura.node.host.hints import complete_hints
 from murmura.protocols.shown import shown_lines
 
 _GROUPS: Final = {
@@ -151,9 +152,9 @@ def run(arguments: Sequence[str]) -> int:
 
 def show_error(error: NodeError, *, as_json: bool) -> None:
     """Print the error and its hint on stderr; with --json, as an object on stdout."""
-    click.echo(f"murmura: {shown_lines(error.reason)}", err=True)
+    click.echo(f"murmura: {complete_hints(shown_lines(error.reason))}", err=True)
     if error.hint:
-        click.echo(f"  {shown_lines(error.hint)}", err=True)
+        click.echo(f"  {complete_hints(shown_lines(error.hint))}", err=True)
     if as_json:
         code = error.code if isinstance(error, ControlError) else type(error).__name__
         body = {"code": code, "reason": error.reason, "hint": error.hint or None}

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from murmura.node.control.client import ControlClient, open_control
+from murmura.node.host.hints import complete_hints
 from murmura.node.host.node_user import node_user
 from murmura.node.host.paths import Paths
 from murmura.protocols.ids import PeerID
@@ -152,7 +153,7 @@ def print_json(data: Any) -> None:
 def print_warnings(facts: dict[str, Any]) -> None:
     """Remove the warnings from an export's facts, and print them on standard error."""
     for warning in facts.pop("warnings", ()):
-        click.echo(shown(warning), err=True)
+        click.echo(complete_hints(shown(warning)), err=True)
 
 
 class MemorySizes(click.ParamType[tuple[int, ...]]):

@@ -11,6 +11,7 @@ import click
 
 from murmura.node.cli.activity import activity
 from murmura.node.cli.contributions import contributions_text
+from murmura.node.host.hints import complete_hints
 from murmura.node.modes import MODES
 from murmura.protocols.answers import Answers, answers_text
 from murmura.protocols.lifecycle import LifecycleState
@@ -40,6 +41,11 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
     Args:
       everything: add debugging details: IDs, services, resources and addresses.
     """
+    for line in _status_lines(report, everything=everything):
+        yield line if line.startswith("sample ") else complete_hints(line)
+
+
+def _status_lines(report: dict[str, Any], *, everything: bool) -> Iterator[str]:
     report = shown_all({**report, "unhealthy_reasons": problems_of(report)})
     node, run, network = report["node"], report["run"], report["network"]
     section = section_of(report)
@@ -49,7 +55,7 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
     if (good := _loss(section)) is not None:
         yield f"loss       {good}"
     if answers := _answers(section):
-        yield f"answers    {answers}; `murmura eval` asks all rows"
+        yield f"answers    {answers}; `murmura eval --limit 0` asks all rows"
     if speed := _speed(section):
         yield f"speed      {speed}"
     if section.get("device") not in (None, "cpu"):

@@ -31,6 +31,7 @@ from murmura.node.cli.render import (
     status_lines,
 )
 from murmura.node.errors import NodeError
+from murmura.node.host.hints import complete_hints
 from murmura.protocols.shown import counted, duration, shown_all
 
 TURN_S: Final = 1.0
@@ -88,7 +89,9 @@ class Watched:
             return Group(*parts, Text("waiting for the node; Ctrl-C ends this"))
         report, section = self.report, self._section()
         parts.append(_headline(report))
-        parts += [Text(f"! {reason}", style="yellow") for reason in problems_of(report)]
+        parts += [
+            Text(f"! {complete_hints(reason)}", style="yellow") for reason in problems_of(report)
+        ]
         parts += [Text(f"! {warning}", style="yellow") for warning in section.get("warnings", ())]
         parts.append(_figures(report, section))
         curve_width = max(10, width - 35)

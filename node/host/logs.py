@@ -25,6 +25,7 @@ from logging.handlers import RotatingFileHandler
 from pathlib import Path
 from typing import IO, Any, Final, Literal, TypeAlias
 
+from murmura.node.host.hints import complete_hints
 from murmura.node.host.systemd import stderr_is_journal
 from murmura.protocols.shown import shown
 
@@ -174,7 +175,7 @@ class TerminalFormatter(logging.Formatter):
         details = " (the log has the traceback)" if record.exc_info else ""
         display = getattr(record, "display", None)
         message = display if isinstance(display, str) else record.getMessage()
-        return f"{level}{shown(message)}{details}"
+        return f"{level}{complete_hints(shown(message))}{details}"
 
 
 class JsonFormatter(logging.Formatter):

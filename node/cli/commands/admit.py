@@ -7,6 +7,7 @@ from typing import Any
 import click
 
 from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
+from murmura.node.host.hints import complete_hints
 from murmura.protocols.shown import shown
 
 
@@ -33,7 +34,7 @@ def command(*, peer: str, remove: bool, as_json: bool, node: ChosenNode) -> None
     elif peer:
         click.echo(f"{'removed' if remove else 'admitted'}: {answer['peer_id']}")
     elif answer.get("amended"):
-        click.echo("`murmura amend` shows and changes this run's allowlist")
+        click.echo(complete_hints("`murmura amend` shows and changes this run's allowlist"))
         _list("knocking", answer["knocking"])
     elif answer["owner"] is None:
         click.echo("this run has no allowlist: anyone with an invite can join")

@@ -26,6 +26,7 @@ from murmura.node.cli.options import (
 from murmura.node.control.client import open_control
 from murmura.node.errors import ConfigError, ControlError, NotRunningError, PermissionRefusedError
 from murmura.node.host.files import exclusive
+from murmura.node.host.hints import complete_hints
 from murmura.node.host.identity import Identity, verify_signature
 from murmura.node.host.paths import Paths
 from murmura.node.run.file import read_run_file
@@ -287,4 +288,4 @@ def _show(chain: Chain, *, as_json: bool) -> None:
 
 
 def _say(line: str) -> None:
-    click.echo(line, err=True)
+    click.echo(complete_hints(line), err=True)

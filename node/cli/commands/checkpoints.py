@@ -19,6 +19,7 @@ from murmura.node.cli.options import (
 from murmura.node.cli.render import start_table
 from murmura.node.errors import NodeError
 from murmura.node.host.clock import unix_s
+from murmura.node.host.hints import complete_hints
 from murmura.node.modes import info_of
 from murmura.node.run import model_store
 from murmura.node.run.disk import EARLIER, checkpoint_bytes, checkpoint_folders
@@ -133,8 +134,9 @@ def list_command(*, folders: tuple[Path, ...], as_json: bool, node: ChosenNode) 
     for run in runs:
         earlier = (scan(path, run.run_id)[0] for path in run.folder.glob(f"{EARLIER}/*/{FOLDER}"))
         if steps := sorted({c.manifest.version for found in earlier for c in found}):
+            rewind = complete_hints("`murmura amend --rewind STEP`")
             click.echo(
-                f"{str(run.run_id)[:8]}  steps from before amendments, for `murmura amend --rewind STEP`: {steps}"
+                f"{str(run.run_id)[:8]}  steps from before amendments, for {rewind}: {steps}"
             )
     told: set[str] = set()
     for start in starts:

@@ -8,6 +8,7 @@ import click
 
 from murmura.node import exit_codes
 from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
+from murmura.node.host.hints import complete_hints
 from murmura.protocols.shown import shown
 
 
@@ -48,5 +49,5 @@ def command(
                 f"{'ok     ' if finding.ok else 'PROBLEM'} {shown(finding.name)}: {shown(finding.detail)}"
             )
             if not finding.ok and finding.hint:
-                click.echo(f"        {shown(finding.hint)}")
+                click.echo(f"        {complete_hints(shown(finding.hint))}")
     return exit_codes.OK if healthy else exit_codes.FAILED

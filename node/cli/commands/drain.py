@@ -12,6 +12,7 @@ from murmura.node import exit_codes
 from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 from murmura.node.control.client import ControlClient
 from murmura.node.errors import ControlError, LostError, NodeError, NotRunningError
+from murmura.node.host.hints import complete_hints
 from murmura.node.modes import MODES, info_of
 from murmura.protocols.shown import shown
 
@@ -46,7 +47,7 @@ def command(*, deadline: float | None, no_wait: bool, as_json: bool, node: Chose
         end.ask("ended")
         answer = client.call("drain", **params)
         if warning := answer.get("warning"):
-            click.echo(f"warning: {warning}", err=True)
+            click.echo(f"warning: {complete_hints(warning)}", err=True)
         if not no_wait:
             _wait_until_gone(client, answer["deadline_seconds"])
             lost = _lost(end)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
+from murmura.node.host.hints import complete_hints
 
 
 @click.command()
@@ -23,7 +24,7 @@ def command(*, peer: str, as_json: bool, node: ChosenNode) -> None:
     elif answer.get("banned_by_owner"):
         click.echo(
             f"{answer['peer_id']} stays banned by the run's owner, who can lift that with"
-            " `murmura amend --unban PEER`"
+            f" {complete_hints('`murmura amend --unban PEER`')}"
         )
     elif answer["was_banned"]:
         click.echo(f"unbanned {answer['peer_id']}")

@@ -12,6 +12,7 @@ from murmura.node import exit_codes
 from murmura.node.cli.commands.drain import waits_for
 from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 from murmura.node.errors import ControlError, NodeError, NotRunningError
+from murmura.node.host.hints import complete_hints
 from murmura.protocols.shown import shown
 
 _SPAN: Final = re.compile(r"(?:(\d+(?:\.\d+)?)([smhd]))")
@@ -63,7 +64,7 @@ def command(*, span: str | None, no_wait: bool, as_json: bool, node: ChosenNode)
         report = {"schema_version": 1, "waited": not no_wait, "seconds": seconds}
         print_json({**report, "until": answer["until"]})
     else:
-        until = f", until {answer['until']}" if answer["until"] else ", until `murmura resume`"
+        until = f", until {answer['until'] or complete_hints('`murmura resume`')}"
         click.echo(f"pausing{until}" if no_wait else f"paused after {seconds} s{until}")
     return exit_codes.OK
 

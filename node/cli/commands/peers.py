@@ -7,6 +7,7 @@ from typing import Any
 import click
 
 from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
+from murmura.node.host.hints import complete_hints
 from murmura.protocols.shown import shown
 
 
@@ -22,7 +23,7 @@ def command(*, as_json: bool, node: ChosenNode) -> None:
         return
     peers = answer["peers"]
     if not peers:
-        click.echo("no peers; see `murmura status` for the reason")
+        click.echo(complete_hints("no peers; see `murmura status` for the reason"))
         return
     columns = list(dict.fromkeys(key for peer in peers for key in peer))
     widths = {

@@ -35,6 +35,7 @@ SHOWN_BY = {
     "node/doctor/checks.py": ["doctor"],
     "node/evaluation/": ["eval"],
     "node/host/files.py": ["run"],
+    "node/host/hints.py": [],  # it matches other messages
     "node/host/paths.py": ["run", "doctor", "bench", "new", "plan"],
     "node/light/client.py": [],  # a subprocess with its own argument parser
     "node/light/question.py": ["status", "top", "doctor"],

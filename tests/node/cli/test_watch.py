@@ -226,7 +226,7 @@ def test_the_score_both_samples_and_the_rate_of_the_run_are_drawn() -> None:
     watched = Watched()
     watched.saw(report | {"history": history.columns()})
     screen = drawn(watched)
-    assert "0 of 4 held-out rows right; `murmura eval` asks all rows" in screen
+    assert "0 of 4 held-out rows right; `murmura eval --limit 0` asks all rows" in screen
     assert "sample held out: Who? Ann" in screen
     assert r"sample taught: When? [b]nine\x1b" in screen
     assert "whole run samples/s ▁█ 17" in screen

@@ -1,0 +1,48 @@
+"""Make the commands that a message suggests address the same node as the user's own command."""
+
+from __future__ import annotations
+
+import itertools
+import re
+import shlex
+import sys
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from murmura.protocols.shown import shown
+
+_QUOTED: Final = re.compile(r"`(murmura [^`\n]+)`")
+_NEEDS_NO_NODE: Final = re.compile(
+    r"murmura (config data|demo|generate|help|new|plan|top|version)\b"
+)
+_FOR_OTHER_MACHINES: Final = re.compile(
+    r'murmura (run .*--join [^"]|admit \S|amend --allow |owner --backup)'
+)
+_NODE_FLAGS: Final = ("--state-dir", "--runtime-dir", "--config")
+_RUN_FLAGS: Final = ("--join", "--run")
+"""An empty value ignores a stored setting, which would otherwise select another run."""
+
+
+def complete_hints(message: str) -> str:
+    """Apply `complete_command` to each command in backticks."""
+    return _QUOTED.sub(lambda match: f"`{complete_command(match[1])}`", message)
+
+
+def complete_command(command: str) -> str:
+    """Append the flags with which this process's command line has selected its node and run."""
+    if _NEEDS_NO_NODE.match(command) or _FOR_OTHER_MACHINES.match(command):
+        return command
+    typed = dict(_flags(sys.argv[1:]))
+    words = command.split()
+    values = {flag: shlex.quote(shown(typed[flag])) for flag in _NODE_FLAGS if typed.get(flag)}
+    if words[:2] == ["murmura", "run"]:
+        values |= {flag: '""' for flag in _RUN_FLAGS if typed.get(flag) == ""}
+    missing = (f"{flag} {value}" for flag, value in values.items() if flag not in words)
+    return " ".join([command, *missing])
+
+
+def _flags(arguments: Sequence[str]) -> Iterator[tuple[str, str]]:
+    """Yield each argument with the value that it would have as a flag."""
+    for argument, following in itertools.pairwise([*arguments, ""]):
+        flag, equals, value = argument.partition("=")
+        yield flag, value if equals else following

@@ -1,0 +1,64 @@
+"""A suggested command addresses the node and the run of the command that printed it."""
+
+import logging
+import shlex
+import sys
+
+import click
+import pytest
+
+from murmura.node.assembly.terminal import _say, end_lines, first_lines
+from murmura.node.cli.entry import run
+from murmura.node.host.hints import complete_command, complete_hints
+from murmura.node.host.logs import TerminalFormatter
+from murmura.node.run.join_command import JoinCommand
+from murmura.swarm.mode import Progress
+from tests.node.cli.test_hints import COMMANDS, unknown_flags
+
+
+@pytest.fixture
+def typed(monkeypatch):
+    return lambda line: monkeypatch.setattr(sys, "argv", ["murmura", *shlex.split(line)])
+
+
+@pytest.mark.parametrize(
+    ("line", "hint", "added"),
+    [
+        ("run --join murmura1secret --run run.toml", "run", ""),
+        ("run text --join ''", "run --share-text", ' --join ""'),
+        ("run text --join=", "status", ""),
+        ("status --state-dir a --state-dir='my node'", "export PATH", " --state-dir 'my node'"),
+        ("run --config c --runtime-dir r", "stop", " --runtime-dir r --config c"),
+        ("run --state-dir a", "run --state-dir DIR", ""),
+        ("run --state-dir a", "run letters --join INVITE", ""),
+        ("run --state-dir a", 'run letters --join ""', " --state-dir a"),
+    ],
+)
+def test_a_hint_repeats_the_flags_that_it_needs(typed, line, hint, added):
+    typed(line)
+    assert complete_hints(f"try `murmura {hint}`") == f"try `murmura {hint}{added}`"
+
+
+def test_the_flags_go_to_exactly_the_commands_that_take_them(typed):
+    flags = "--state-dir a --runtime-dir b --config c"
+    typed(f"run {flags}")
+    for name, command in COMMANDS.items():
+        if not isinstance(command, click.Group):
+            is_completed = complete_command(f"murmura {name}").endswith(flags)
+            assert is_completed == (not unknown_flags(flags, name)), name
+
+
+def test_a_terminal_shows_complete_hints(typed, capsys):
+    typed("run text --state-dir a --join ''")
+    _say(*first_lines(JoinCommand()))
+    assert '`murmura run --state-dir a --join ""` resumes' in capsys.readouterr().out
+    summary = end_lines(Progress(steps=1), "text", 1.0, None)
+    assert "murmura export text.safetensors --state-dir a, then" in summary
+    record = logging.makeLogRecord({"msg": "see `murmura status`", "levelno": logging.INFO})
+    assert TerminalFormatter().format(record) == "see `murmura status --state-dir a`"
+
+
+def test_an_error_has_complete_hints(typed, tmp_path, capsys):
+    typed(f"amend --state-dir {tmp_path}")
+    run(sys.argv[1:])
+    assert f"`murmura run --state-dir {tmp_path}` starts one" in capsys.readouterr().err
