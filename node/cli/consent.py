@@ -12,14 +12,16 @@ import psutil
 
 from murmura.node.errors import ConfigError
 from murmura.node.host.config import Effective
+from murmura.node.host.hints import complete_hints
 from murmura.node.host.systemd import Supervisor
 from murmura.node.run.choice import Choice
 from murmura.node.run.disk import stored_spec
 from murmura.node.run.last_run import last_data_of
 from murmura.node.run.membership import read_invite
-from murmura.node.run.own_files import stored_place
+from murmura.node.run.own_files import added_files, stored_place
 from murmura.protocols.run import RunSpec
-from murmura.protocols.shown import shown
+from murmura.protocols.shown import counted, shown
+from murmura.swarm.data.examples.report import listed
 
 
 def choice_of(effective: Effective, run: RunSpec | None) -> Choice | None:
@@ -65,20 +67,18 @@ def confirm_data(
       names_settings: it names its settings file.
     """
     run, data = choice.setting, effective.setting("data")
-    if (run.is_typed and data.is_typed) or not _has_new_data(effective, choice):
+    if run.is_typed and data.is_typed:
         return
     if run.is_from_environment and data.is_from_environment:
         return  # a container, whose terminal may be unattended
+    if not _has_new_data(effective, choice):
+        if _can_ask() and not run.is_typed:
+            _confirm_added_files(effective, choice)
+        return
     origin = f" (from {data.source})" if data.is_configured else ""
     what = f"{shown(data.value)}{origin} would enter the run {choice.title}"
     if _can_ask():
-        click.echo(
-            f"{what}, because {choice.reason}.\n"
-            "Its members may recover your data from what this node trains.\n"
-            f"To start a new run instead: {_new_run_command(effective, ['--private'])}",
-            err=True,
-        )
-        click.confirm("Use this data in that run?", abort=True, err=True)
+        _ask(effective, choice, what)
         return
     is_doubtful = _is_used_elsewhere(effective) if run.is_typed else has_text
     is_deployed = names_settings or run.is_from_environment or data.is_from_environment
@@ -89,6 +89,25 @@ def confirm_data(
             f"{choice.reason}. Add --yes to confirm this, or start a new run:"
             f" {_new_run_command(effective, ['--private'])}",
         )
+
+
+def _confirm_added_files(effective: Effective, choice: Choice) -> None:
+    folder = effective.paths.run_dir(choice.run_id)
+    place = _place(effective) if effective.config.data else stored_place(folder)
+    if added := added_files(folder, place):
+        files = shown(f"{counted(len(added), 'new file')} in {place} ({listed(added)})")
+        _ask(effective, choice, f"{files} would enter the run {choice.title}")
+
+
+def _ask(effective: Effective, choice: Choice, what: str) -> None:
+    new_run = complete_hints(_new_run_command(effective, ["--private"]))
+    click.echo(
+        f"{what}, because {choice.reason}.\n"
+        "Its members may recover your data from what this node trains.\n"
+        f"To start a new run instead: {new_run}",
+        err=True,
+    )
+    click.confirm("Use this data in that run?", abort=True, err=True)
 
 
 def _has_new_data(effective: Effective, choice: Choice) -> bool:

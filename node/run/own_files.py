@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.node.errors import ConfigError
+from murmura.node.errors import ConfigError, NodeError
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.files import write_atomically
 from murmura.node.host.paths import KEPT_RUN
@@ -15,8 +16,11 @@ from murmura.node.run.file import data_place
 from murmura.protocols.run import OwnDataSpec, RunSpec
 from murmura.protocols.run.data import LocalFiles
 from murmura.protocols.schema import SchemaError, decode, encode
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.places import files_of, ordered, taken_literally
 
 _FILE: Final = "own-files.json"
+_NAMES: Final = "own-file-names.json"
 _ROLES: Final = ("prompt", "answer", "system", "messages")
 
 
@@ -50,6 +54,8 @@ def with_own_files(run: RunSpec, config: NodeConfig, folder: Path) -> RunSpec:
         files = stored
     files = LocalFiles(**_keys(files or data) | {"pattern": place})
     write_atomically(folder / _FILE, json.dumps(encode(files)).encode())
+    with suppress(NodeError):  # a full disk must not keep the node from starting
+        write_atomically(folder / _NAMES, json.dumps({place: _names(place)}).encode())
     return replace(run, data=replace(data, **_keys(files)))
 
 
@@ -62,6 +68,22 @@ def with_stored_files(run: RunSpec, folder: Path) -> RunSpec:
 def stored_place(folder: Path) -> str:
     """Return the path of the data that this member last brought to a run, or an empty string."""
     return _stored(folder).pattern
+
+
+def added_files(folder: Path, place: str) -> list[str]:
+    """Return the names of the files that are new since the run last read this place, if it has."""
+    try:
+        known = set(json.loads((folder / _NAMES).read_bytes())[place])
+    except (OSError, KeyError, TypeError, ValueError):
+        return []
+    return [name for name in _names(place) if name not in known]
+
+
+def _names(place: str) -> list[str]:
+    try:
+        return [name for name, _ in ordered(files_of(taken_literally(place)))]
+    except (DataError, OSError):  # reading the data reports it
+        return []
 
 
 def _keys(files: LocalFiles) -> dict[str, Any]:

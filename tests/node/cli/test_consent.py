@@ -146,6 +146,37 @@ def test_a_service_joins_with_its_data(started, line, environ):
     assert [(choice.run_id, data) for choice, data in started] == [(CLUB.run, "club.txt")]
 
 
+@pytest.fixture
+def added_diary():
+    """A directory that has entered a run, and has since gained a file."""
+    new_run("--own-data")
+    configure()
+    Path("mine").mkdir()
+    Path("mine/first.txt").touch()
+    start("mine --run run.toml")
+    Path("diary.txt").rename("mine/diary.txt")
+    Path("mine/.DS_Store").touch()
+
+
+def test_a_terminal_asks_once_about_files_added_to_a_known_path(started, added_diary, terminal):
+    assert re.search(r"1 new file in \S+mine \(diary.txt\)", start(typed="\n").stderr)
+    assert len(started) == 1
+    assert "diary.txt" in start(typed="y\n").stderr
+    assert not start().stderr
+    assert len(started) == 3
+
+
+@pytest.mark.parametrize(
+    ("line", "can_ask"), [("", False), ("--yes", True), ("mine --run run.toml", True)]
+)
+def test_added_files_do_not_stop_a_service_or_an_explicit_command(
+    started, added_diary, monkeypatch, line, can_ask
+):
+    monkeypatch.setattr(consent, "_can_ask", lambda: can_ask)
+    start(line)
+    assert len(started) == 2
+
+
 def test_nohup_is_not_a_service(monkeypatch):
     monkeypatch.setattr(consent, "_is_in_login_session", lambda: True)
     assert "--yes" in refusal("diary.txt", MURMURA_JOIN=INVITE)
