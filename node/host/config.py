@@ -324,7 +324,7 @@ def load(
         line = corrected(error.path, values.get(key), error.problem)
         raise ConfigError(
             f"{origin}: {error}",
-            f"write {line}" if line else "`murmura config show` lists every key and its value",
+            f"write {line}" if line else "`murmura run --help` describes every setting",
         ) from error
     return Effective(config, _paths(config, environ), _settings(config, origins))
 

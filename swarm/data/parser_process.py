@@ -20,6 +20,7 @@ from collections.abc import Generator
 from pathlib import Path
 from types import TracebackType
 from typing import IO, Any, BinaryIO, Final
+from zipfile import BadZipFile
 
 from murmura.swarm.data.errors import ParserUnavailableError, UnreadableError
 from murmura.swarm.data.formats import opened
@@ -175,6 +176,8 @@ def _explain(error: Exception) -> str:
         return str(error)
     if isinstance(error, MemoryError):
         return f"takes more than {MEMORY_MAX >> 30} GiB to read"
+    if isinstance(error, BadZipFile):
+        return "is empty, damaged or password-protected: save it again"
     return f"cannot be read: {type(error).__name__}: {error}"[:200]
 
 

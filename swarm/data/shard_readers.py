@@ -10,7 +10,7 @@ import io
 import json
 import re
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, BinaryIO, Final, TypeAlias
 
@@ -44,15 +44,25 @@ def read_jsonl_shard(file: BinaryIO, encoding: str, column: str) -> Iterator[str
     is_zstd = file.read(len(_ZSTD)) == _ZSTD
     file.seek(0)
     lines = io.BufferedReader(_pyarrow().CompressedInputStream(file, "zstd")) if is_zstd else file
-    yield from _pieces((_value(line, column) for line in lines if not line.isspace()), column)
+    yield from _pieces(_values(lines, column), column)
 
 
-def _value(line: bytes, column: str) -> object:
+def _values(lines: Iterable[bytes], column: str) -> Iterator[object]:
+    rows = objects = 0
+    for row in (_object(line) for line in lines if not line.isspace()):
+        rows += 1
+        objects += row is not None
+        yield row.get(column) if row else None
+    if rows and not objects:
+        raise ContentError("has no text (expected one JSON object per line)")
+
+
+def _object(line: bytes) -> dict[str, object] | None:
     try:
         row = json.loads(line)
     except (ValueError, RecursionError):
         return None
-    return row.get(column) if isinstance(row, dict) else None
+    return row if isinstance(row, dict) else None
 
 
 def _pieces(values: Iterator[object], column: str) -> Iterator[str]:

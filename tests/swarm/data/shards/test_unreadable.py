@@ -50,6 +50,12 @@ def test_a_failure_of_this_machine_is_no_verdict(monkeypatch, error):
         next(shard_readers.SHARD_READERS["parquet-shard"](io.BytesIO(), "", "text"))
 
 
+def test_the_verdict_on_a_json_array_names_the_expected_form():
+    shard = io.BytesIO(b'[{"text": "one"}, {"text": "two"}]')
+    (verdict,) = shard_readers.SHARD_READERS["jsonl-shard"](shard, "", "text")
+    assert "one JSON object per line" in verdict
+
+
 def test_a_substitute_is_not_much_smaller_and_gives_no_validation_rows():
     order = Order(listed([100, 3, 90, 20]), spec(held_out_sequences=2), context=1, seed=0)
     assert list(order.substitutes(0)) == [2, 3, 1]
