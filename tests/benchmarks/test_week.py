@@ -1,10 +1,15 @@
 """A few of the weeks that `python -m benchmarks.week` plays, and those that failed once."""
 
+import os
+import subprocess
+import sys
+
 import pytest
 
 from benchmarks.week.runs import KINDS
 from benchmarks.week.seeds import play
 from benchmarks.week.week import play_collective
+from tests.node.processes import REPOSITORY
 
 QUICK = (1, 3)
 REGRESSIONS = (11, 52, 1087)
@@ -37,3 +42,20 @@ def test_a_mishap_neither_loses_work_nor_stalls_the_run(files, seed, mishap):
     findings = play(seed, files)
     assert not findings.failures, f"python -m benchmarks.week --replay {seed}"
     assert findings.counts[mishap]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1, 7, 10], ids=["own data", "sharded", "routed"])
+def test_a_seed_gives_the_same_week_in_every_process(seed):
+    def log(hash_seed):
+        return subprocess.check_output(
+            [sys.executable, "-m", "benchmarks.week", "--replay", str(seed)],
+            cwd=REPOSITORY,
+            env=os.environ | {"PYTHONHASHSEED": hash_seed},
+            stderr=subprocess.STDOUT,
+            text=True,
+        ).splitlines()
+
+    first = log("1")
+    assert len(first) > 50
+    assert first == log("2")
