@@ -96,7 +96,8 @@ def test_full_tuning(name, base, data, tmp_path):
 def test_adapters(name, base, data, tmp_path, bits):
     from peft import PeftModel
 
-    run = new(data, base, rank=2, base_bits=bits, edit={"lr": 0.01})
+    # The library's loss is over all four examples.
+    run = new(data, base, rank=2, base_bits=bits, edit={"lr": 0.01, "batch": 4})
     parameters, loss = trained(run)
     adapters, merged = tmp_path / "adapters", tmp_path / "merged"
     save_model(adapters, run, parameters, describe(run, 2))
