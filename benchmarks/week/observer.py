@@ -220,7 +220,7 @@ class Observer:
 
     def have_stored_it(self) -> bool:
         return all(
-            volunteer.checkpoints._is_here(part)
+            volunteer.checkpoints._files.has(part)
             for volunteer in self._volunteers
             for part in volunteer.mode._outer_part()
         )

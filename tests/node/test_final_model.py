@@ -14,7 +14,7 @@ from safetensors.torch import load_file
 import murmura
 from murmura.node.assembly.status import unhealthy_reasons
 from murmura.node.cli.entry import run as cli
-from murmura.node.run import checkpoints
+from murmura.node.run import checkpoint_files
 from murmura.protocols.ids import RunID
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.learner.learner import Learner
@@ -196,8 +196,8 @@ def test_a_run_that_resumes_after_a_year_keeps_the_state_that_it_depends_on(tmp_
         await until(service, lambda status: status.get("rounds"))
         await service.drain(4.0)
         outer, own = service._mode.parts()
-        year_later_s = checkpoints.unix_s() + 365 * 86_400
-        monkeypatch.setattr(checkpoints, "unix_s", lambda: year_later_s)
+        year_later_s = checkpoint_files.unix_s() + 365 * 86_400
+        monkeypatch.setattr(checkpoint_files, "unix_s", lambda: year_later_s)
         changed = dataclasses.replace(own, matches=lambda note: False)
         assert await node.checkpoints.save(changed, service._resources.compute)
         kept = {(c.manifest.part, c.manifest.version) for c in await node.checkpoints.scan()}

@@ -254,7 +254,7 @@ def test_one_part_that_cannot_be_tidied_away_keeps_no_other_from_being_written(
     def fail(*_: Any, **__: Any) -> Any:
         raise ZeroDivisionError
 
-    monkeypatch.setattr("murmura.node.run.checkpoints.expired", fail)
+    monkeypatch.setattr("murmura.node.run.checkpoint_files.expired", fail)
     checkpoints = leave_with(tmp_path, [part(1), dataclasses.replace(part(2), name="stage/2")])
     assert checkpoints.status()["count"] == 2
     checkpoints.require_written()
@@ -327,7 +327,7 @@ def test_abandoning_does_not_raise_when_the_directory_cannot_be_listed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def body(checkpoints: Checkpoints, offered: Offered) -> None:
-        monkeypatch.setattr("murmura.node.run.checkpoints.scan_abandoned", disk_is_full)
+        monkeypatch.setattr("murmura.node.run.abandoned_work.scan_abandoned", disk_is_full)
         item = await checkpoints.abandon(part(5), COMPUTE, steps=3)
         assert item.checkpoint is not None
         assert checkpoints.abandoned == [item]

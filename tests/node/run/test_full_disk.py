@@ -24,8 +24,9 @@ from murmura.node.run.room import Room
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.validation import Validation
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting import spool
 from murmura.swarm.pipeline.journal import Journal
-from murmura.swarm.state.abandoned import abandoned_checkpoints
+from murmura.swarm.state.abandoned import abandoned_checkpoints, scan_abandoned
 from murmura.swarm.state.best_files import BestPart, scan_best
 from murmura.swarm.state.files import replacing
 from tests.node.nodes import invite_of
@@ -99,7 +100,6 @@ def test_every_result_is_stored_once_there_is_room(tmp_path, full):
         old = dataclasses.replace(part(5), snapshot=lambda: (5, {"w": weights.clone()}))
         item = await checkpoints.abandon(old, COMPUTE, steps=4)
         weights.zero_()
-        await checkpoints.abandon(part(6), COMPUTE, steps=2)
         checkpoints.best.retain(BestPart("model", Validation(9, 1.0)), lambda: {"w": weights})
         await checkpoints.offer(part(9), COMPUTE, last=True)
         await checkpoints.store("the score", partial(touch, tmp_path / "score"))
@@ -116,6 +116,30 @@ def test_every_result_is_stored_once_there_is_room(tmp_path, full):
         assert item.as_in(checkpoints.abandoned).checkpoint
         (kept,) = abandoned_checkpoints(tmp_path, RUN)
         assert (await checkpoints.load(kept, None))["w"].tolist() == [1, 1, 1]
+
+    play(tmp_path, script)
+
+
+@pytest.mark.parametrize(
+    ("fits_in_memory", "steps", "kept"),
+    [(False, [4], []), (True, [4, 2], [4]), (True, [2, 4], [4])],
+)
+def test_abandoned_work_that_was_dropped_is_reported_at_a_stop(
+    tmp_path, monkeypatch, full, fits_in_memory, steps, kept
+):
+    monkeypatch.setattr(spool, "is_large", lambda size: not fits_in_memory)
+
+    async def script(world):
+        checkpoints = Checkpoints(NodeConfig(), tmp_path, RUN)
+        full.add(tmp_path)
+        old = dataclasses.replace(part(5), live=part(5).snapshot)
+        for count in steps:
+            await checkpoints.abandon(old, COMPUTE, steps=count)
+        full.clear()
+        await checkpoints.save_last([part(9)], COMPUTE)
+        assert [item.steps for item in scan_abandoned(tmp_path)] == kept
+        with pytest.raises(LostError, match=r"abandoned work on .* No space"):
+            checkpoints.require_written()
 
     play(tmp_path, script)
 
