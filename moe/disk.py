@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Annotated, Final, TypeAlias
 
 import msgpack
@@ -240,10 +241,8 @@ class ExpertDisk:
         lines = tuple(
             _SeenHosts(str(uid), tuple(hosts)) for uid in self._known if (hosts := core.seen(uid))
         )
-        try:
-            await trio.to_thread.run_sync(self._write, _HostsFile(lines))
-        except OSError as error:
-            log.error("cannot write the list of known hosts: %s", error.strerror)
+        write = partial(self._write, _HostsFile(lines))
+        await self._checkpoints.store("the list of known hosts", write)
 
     def _write(self, hosts: _HostsFile) -> None:
         """Runs in a thread. Raises OSError."""

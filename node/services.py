@@ -44,7 +44,10 @@ class Service(Protocol):
         ...
 
     async def drain(self, deadline_s: float) -> None:
-        """Refuse new work, finish or hand over the rest, and withdraw announcements while running."""
+        """Refuse new work, finish or hand over the rest, and withdraw announcements while running.
+
+        It is called a second time after a full disk has delayed a restart.
+        """
         ...
 
     def status(self) -> dict[str, Any]:

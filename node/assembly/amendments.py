@@ -13,7 +13,6 @@ from murmura.node.assembly import gathering
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.phase_files import PhaseFiles
 from murmura.node.assembly.surveying import Surveying
-from murmura.node.errors import NodeError
 from murmura.node.host.identity import verify_signature
 from murmura.node.host.logs import DISPLAY
 from murmura.protocols.amendments import standing
@@ -58,6 +57,8 @@ class Amendments:
         self._node = node
         self._store = Store(membership.folder, membership.original)
         self._active = self._store.active()
+        self._next = self._active
+        """The chain whose phase the next start enters."""
         self._files = PhaseFiles(node, self._store)
         self._core = self._follower(self._store.newest())
         self._nursery: trio.Nursery | None = None
@@ -151,7 +152,8 @@ class Amendments:
                 if nursery is not None:
                     nursery.start_soon(self._prepare, chain, self._preparing)
             case Enter(chain):
-                self._store.schedule(chain)
+                self._next = chain
+                node.checkpoints.results.store_small("the next phase", self._schedule_next)
                 if node.lifecycle.takes_work and not node.pausing.embedded:
                     node.lifecycle.drain_to_restart("to apply an amendment", node.config.drain_s)
             case _:
@@ -166,15 +168,15 @@ class Amendments:
             extra=DISPLAY,
         )
         self._node.allowlist.access = chain.access
-        try:
-            self._store.keep(chain)
-        except NodeError as error:
-            self._node.checkpoints.results.defer("an amendment", self._keep_newest, error)
+        self._node.checkpoints.results.store_small("an amendment", self._keep_newest)
 
-    async def _keep_newest(self) -> None:
-        """Not in a thread, where it could overwrite a later chain. Raises NodeError."""
+    def _keep_newest(self) -> None:
+        """A command may have stored a later chain. Raises NodeError."""
         if self._store.newest().rank < self._core.chain.rank:
             self._store.keep(self._core.chain)
+
+    def _schedule_next(self) -> None:
+        self._store.schedule(self._next)
 
     async def _prepare(self, chain: Chain, scope: trio.CancelScope) -> None:
         with scope:

@@ -17,6 +17,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, Final, NoReturn, TypeAlias
 
 import trio
@@ -38,6 +39,7 @@ from murmura.node.assembly.public import serve_public
 from murmura.node.assembly.punching import Punching
 from murmura.node.assembly.reaching import Reaching
 from murmura.node.assembly.recording import Recording
+from murmura.node.assembly.restart import wait_until_stored
 from murmura.node.assembly.sharing import stop_warning
 from murmura.node.assembly.starter import BuildServices, TrainingStarter
 from murmura.node.assembly.timekeeping import Timekeeping
@@ -272,7 +274,11 @@ def assemble(
         download_bytes_per_s=_bytes_per_s(config.download_mbit_s),
     )
     call_pauses = CallPauses()
-    banning = Banning(startup.effective.paths.state_dir, network.host, network.unix_s)
+    state_dir = startup.effective.paths.state_dir
+    room = Room(membership.folder, runs=membership.folder.parent)
+    checkpoints = Checkpoints(config, membership.folder, membership.run_id, room)
+    store = checkpoints.results.store_small
+    banning = Banning(state_dir, network.host, network.unix_s, partial(store, "the list of bans"))
     not_banned = FilteredHost(network.host, banning.is_banned)
     allowlist = Allowlist(membership, startup.identity, not_banned, guard, rates)
     allowlist.access = startup.access
@@ -312,13 +318,8 @@ def assemble(
         lifecycle=lifecycle,
         rng=rng,
         services=ServiceGroup(rng),
-        checkpoints=Checkpoints(
-            config,
-            membership.folder,
-            membership.run_id,
-            Room(membership.folder, runs=membership.folder.parent),
-        ),
-        pausing=PausingService(config, startup.effective.paths.state_dir, lifecycle),
+        checkpoints=checkpoints,
+        pausing=PausingService(config, state_dir, lifecycle, partial(store, "the pause setting")),
         banning=banning,
         allowlist=allowlist,
         memory=MemoryLimit(memory_max_bytes(config)),
@@ -399,14 +400,20 @@ async def _work(
         starter = TrainingStarter(node, services, build)
         services.start_soon(node.services.keep_running, starter)
         await node.lifecycle.drain_asked.wait()
-        if not node.lifecycle.starts_again:
-            supervisor.stopping(node.lifecycle.drain_s)
-            if warning := stop_warning(node):
-                log.warning("%s", warning)
-        began_s = trio.current_time()
-        await node.services.drain(node.lifecycle.drain_s, node.overtime.wait)
-        log.info("drained: after_s=%.2f", trio.current_time() - began_s)
+        await _drain(node, supervisor)
+        if await wait_until_stored(node):
+            await _drain(node, supervisor)  # the last attempt, which settles what is lost
         services.cancel_scope.cancel()
+
+
+async def _drain(node: Node, supervisor: Supervisor) -> None:
+    if not node.lifecycle.starts_again:
+        supervisor.stopping(node.lifecycle.drain_s)
+        if warning := stop_warning(node):
+            log.warning("%s", warning)
+    began_s = trio.current_time()
+    await node.services.drain(node.lifecycle.drain_s, node.overtime.wait)
+    log.info("drained: after_s=%.2f", trio.current_time() - began_s)
 
 
 async def watch_signals(

@@ -94,6 +94,7 @@ def unhealthy_reasons(node: Node) -> list[str]:
             node.memory.reason,
             node.skew.problem,
             node.duplicate.problem,
+            node.lifecycle.delay,
             node.checkpoints.problem,
             node.banning.problem,
             node.allowlist.problem,
@@ -159,6 +160,7 @@ def _lifecycle(node: Node, now_unix_s: float) -> dict[str, Any]:
         "since": utc_text(now_unix_s - since_seconds),
         "since_seconds": round(since_seconds, 1),
         "saving": node.overtime.is_saving(),
+        "delay": node.lifecycle.delay or None,
     }
 
 

@@ -216,8 +216,20 @@ class TrainingService:
         self._files = files or _files_of(node, mode.name)
         self._forecasts = forecasts(node.run)
         self._endpoints = endpoints_of(node, mode.limits)
+        self._running = trio.CancelScope()
+        self._has_drained = False
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        if self._node.lifecycle.takes_work:
+            with trio.CancelScope() as self._running:
+                await self._run_mode(task_status)
+        await trio.sleep_forever()
+
+    def end(self) -> None:
+        """Cancel the mode of a node that has drained."""
+        self._running.cancel()
+
+    async def _run_mode(self, task_status: trio.TaskStatus[None]) -> None:
         # Loads torch: this module is imported before READY.
         from murmura.swarm.resources import open_resources
 
@@ -274,7 +286,6 @@ class TrainingService:
                 await nursery.start(mode.run, resources)
                 nursery.start_soon(self._monitor)
                 nursery.start_soon(node.checkpoints.keep_retrying, mode.parts, resources.compute)
-                node.pausing.unsaved = self._unsaved_results
                 await self._endpoints.open(mode.wire())
                 task_status.started()
                 await trio.sleep_forever()
@@ -295,14 +306,14 @@ class TrainingService:
                     log.warning("%s", warning, extra=NO_DISPLAY)  # `terminal.end_lines` has it
             was_finished = bool(progress.finished)
 
-    def _unsaved_results(self) -> list[str]:
-        """Unfinished training does not count: it must yield the machine, and can be repeated."""
-        checkpoints = self._node.checkpoints
-        if isinstance(self._mode, StoresResults) and (results := self._mode.unsaved()):
-            return list(results)
-        if not self.progress().finished:
+    def unstored(self) -> list[str]:
+        """After a drain, name the mode's state that is written once the disk has room."""
+        if self._resources is None:
             return []
-        return ["the final model"] if checkpoints.unwritten else list(checkpoints.results.unsaved)
+        checkpoints = self._node.checkpoints
+        if checkpoints.lost.keys() & checkpoints.unwritten.keys():
+            return ["its model"]
+        return list(self._mode.unsaved()) if isinstance(self._mode, StoresResults) else []
 
     def _record_divergence(self, progress: Progress) -> bool:
         """Return whether anything changed. A run has recovered once it passes the failed step."""
@@ -322,7 +333,9 @@ class TrainingService:
         if self._resources is not None:
             self._resources.interrupt(_STEP_SHARE * deadline_s)
         try:
-            await self._mode.drain(deadline_s - min(_LAST_CHECKPOINT_S, deadline_s / 4))
+            if not self._has_drained:
+                self._has_drained = True
+                await self._mode.drain(deadline_s - min(_LAST_CHECKPOINT_S, deadline_s / 4))
         finally:  # a failed handover must not prevent the checkpoint
             if self._resources is not None:
                 self._record_divergence(self.progress())

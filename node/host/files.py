@@ -5,12 +5,16 @@ from __future__ import annotations
 import fcntl
 import os
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from typing import TypeAlias
 
 from murmura.node.errors import BusyError, file_error
 from murmura.swarm.state.files import is_disk_full, publish
+
+Writer: TypeAlias = Callable[[Callable[[], None]], None]
+"""Runs a write. It may repeat a failed one later instead of raising its error."""
 
 
 def write_atomically(path: Path, data: bytes, *, mode: int = 0o600) -> None:

@@ -7,8 +7,8 @@ release all memory and the device. It then reads the pause file, rejoins and def
 from __future__ import annotations
 
 import logging
+import operator
 import time
-from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,7 +18,7 @@ import trio
 from murmura.node.errors import NodeError
 from murmura.node.host.clock import unix_s
 from murmura.node.host.config import NodeConfig
-from murmura.node.host.files import write_atomically
+from murmura.node.host.files import Writer, write_atomically
 from murmura.node.host.limits import usage
 from murmura.node.host.logs import DISPLAY, utc_text
 from murmura.node.lifecycle.state import NodeLifecycle
@@ -42,7 +42,14 @@ class PausingService:
 
     name = "pausing"
 
-    def __init__(self, config: NodeConfig, state_dir: Path, lifecycle: NodeLifecycle) -> None:
+    def __init__(
+        self,
+        config: NodeConfig,
+        state_dir: Path,
+        lifecycle: NodeLifecycle,
+        writer: Writer = operator.call,
+    ) -> None:
+        self._writer = writer
         self._path = state_dir / FILE
         self._lifecycle = lifecycle
         self._core = Pausing(
@@ -59,8 +66,6 @@ class PausingService:
         self.may_train = trio.Event()
         """Set while training is allowed. Replaced if a pause arrives before training starts."""
         self.training_begun = False
-        self.unsaved: Callable[[], Collection[str]] = tuple
-        """Returns the results that are only in memory. A pause waits, because it would lose them."""
         self.embedded = False
         """The process belongs to a user's program, so it cannot be re-executed."""
 
@@ -84,26 +89,21 @@ class PausingService:
         }
 
     def pause(self, for_s: float | None) -> dict[str, Any]:
-        """Pause at the operator's request. Raises NodeError if that cannot be persisted."""
+        """Pause at the operator's request. Raises NodeError in a script."""
         if self.embedded:
             raise NodeError("this node runs inside a script: end the script instead")
-        if unsaved := self.unsaved():
-            raise NodeError(
-                f"a pause would lose {min(unsaved)}, which is not stored yet",
-                "free some disk space; `murmura status` shows the problem",
-            )
         self._core.ask(None if for_s is None else unix_s() + for_s)
-        self._keep()
+        self._writer(self._write)
         self._look()
         return self.status()
 
     def resume(self) -> dict[str, Any]:
-        """Resume training unless the schedule forbids it. Raises NodeError."""
+        """Resume training unless the schedule forbids it."""
         was_paused = self._because is not None
         self._core.take_back()
-        self._keep()
+        self._writer(self._write)
         self._look()
-        return {**self.status(), "was_paused": was_paused}
+        return {**self.status(), "was_paused": was_paused, "delay": self._lifecycle.delay or None}
 
     # --- helpers ---
 
@@ -120,10 +120,7 @@ class PausingService:
             )
         )
         if self._core.kept != before:
-            try:
-                self._keep()
-            except NodeError as error:
-                log.warning("cannot save the pause for the next start: %s", error)
+            self._writer(self._write)
         if because != self._because:
             self._because = because
             log.info(
@@ -140,8 +137,7 @@ class PausingService:
             self._lifecycle.resumed("the pause is over")
             self.may_train.set()
         elif self.training_begun:
-            if not self.unsaved():
-                self._lifecycle.drain_to_pause(self._because, self._hand_over_s)
+            self._lifecycle.drain_to_pause(self._because, self._hand_over_s)
         else:
             if self.may_train.is_set():
                 self.may_train = trio.Event()
@@ -157,7 +153,7 @@ class PausingService:
             return None
         return max(0.0, (all_s - last[1]) - (ours_s - last[2])) / (now_s - last[0])
 
-    def _keep(self) -> None:
+    def _write(self) -> None:
         write_atomically(self._path, bytes(msgpack.packb(encode(self._core.kept))))
 
 

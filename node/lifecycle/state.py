@@ -58,6 +58,8 @@ class NodeLifecycle:
         """The drain timeout in seconds. A `drain` command may override the configured value."""
         self.starts_again = False
         """The drain is for a pause: the process re-executes unless told to exit meanwhile."""
+        self.delay = ""
+        """Why a node that has drained does not start again yet."""
         self.leave_asked = trio.Event()
         self.redial = trio.Event()
         """Set to redial all known peers now. The joining service then replaces the event."""

@@ -224,10 +224,10 @@ class Checkpoints:
 
     def leave_with(self, parts: Sequence[Part]) -> None:
         """Mark unsaved parts as lost until peers have them or `save_last` has written them."""
-        if self.enabled:
-            # A part at version 0 is the initial state, so nothing is lost.
-            unwritten = [part for part in parts if part.version and not self._files.has(part)]
-            self.lost = {part.name: "there was no time left" for part in unwritten}
+        # A part at version 0 is the initial state, so nothing is lost.
+        trained = [part for part in parts if self.enabled and part.version]
+        unwritten = [part.name for part in trained if not self._files.has(part)]
+        self.lost = dict.fromkeys(unwritten, "there was no time left")
 
     async def save_last(self, parts: Sequence[Part], compute: ComputeThread) -> None:
         """Write all remaining parts at shutdown. `lost` lists the failures, even if cancelled."""

@@ -41,6 +41,17 @@ class Results:
         async with self._writing:
             await self._attempt(name, write, is_urgent=False)
 
+    def store_small(self, name: str, write: Callable[[], object]) -> None:
+        """Like `store`, on the event loop. `write` may be repeated, and must write the latest content."""
+
+        async def repeat() -> None:
+            write()
+
+        try:
+            write()
+        except (OSError, NodeError) as error:
+            self.defer(name, repeat, error)
+
     def defer(self, name: str, write: Write, error: OSError | NodeError) -> None:
         """Take over a write that has failed."""
         reason = error.reason if isinstance(error, NodeError) else error.strerror or str(error)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import operator
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -10,7 +11,7 @@ from typing import Annotated, Any, Final
 import msgpack
 import trio
 
-from murmura.node.host.files import write_atomically
+from murmura.node.host.files import Writer, write_atomically
 from murmura.protocols.bans import BAN_S, BANS_MAX, REASON_MAX, Ban, Bans
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
@@ -35,7 +36,14 @@ class Banning:
 
     name = "bans"
 
-    def __init__(self, state_dir: Path, host: Host, unix_s: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        state_dir: Path,
+        host: Host,
+        unix_s: Callable[[], float],
+        writer: Writer = operator.call,
+    ) -> None:
+        self._writer = writer
         self._path = state_dir / FILE
         self._host = host
         self._unix_s = unix_s
@@ -52,11 +60,11 @@ class Banning:
         return [ban for ban in self._bans.live(self._unix_s()) if not ban.pardoned]
 
     def ban(self, peer: PeerID, reason: str, *, for_s: float = BAN_S, proof: bytes = b"") -> bool:
-        """Ban a peer; False if the evidence is not new. Raises NodeError if not persisted."""
+        """Ban a peer; False if the evidence is not new."""
         return self._add(peer, reason, for_s, proof=proof)
 
     def pardon(self, peer: PeerID) -> bool:
-        """Unban a peer despite any evidence; False if not banned. Raises NodeError like `ban`."""
+        """Unban a peer despite any evidence; False if not banned."""
         return self.is_banned(peer) and self._add(peer, "", BAN_S, pardoned=True)
 
     def _add(
@@ -64,15 +72,23 @@ class Banning:
     ) -> bool:
         now_s = self._unix_s()
         ban = Ban(
-            peer=peer, reason=reason[:REASON_MAX], since_s=now_s, until_s=now_s + for_s,
-            proof=proof, pardoned=pardoned,
-        )  # fmt: skip
+            peer=peer,
+            reason=reason[:REASON_MAX],
+            since_s=now_s,
+            until_s=now_s + for_s,
+            proof=proof,
+            pardoned=pardoned,
+        )
         if not self._bans.add(ban, now_s):
             return False
         log.warning("%s: peer=%s reason=%a", "unbanned" if pardoned else "banned", peer, ban.reason)
         self._changed.set()
-        write_atomically(self._path, bytes(msgpack.packb(encode(self._bans.live(now_s)))))
+        self._writer(self._write)
         return True
+
+    def _write(self) -> None:
+        bans = self._bans.live(self._unix_s())
+        write_atomically(self._path, bytes(msgpack.packb(encode(bans))))
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Disconnect banned peers until cancelled."""

@@ -12,7 +12,6 @@ from typing import Annotated, Any, Final, TypeAlias
 
 import trio
 
-from murmura.node.errors import NodeError
 from murmura.node.host.identity import verify_signature
 from murmura.node.security.banning import Banning
 from murmura.protocols.bans import BANS_MAX
@@ -198,11 +197,7 @@ class EvidenceService:
             self._banning.problem = problem
             log.error("%s", problem)
             return False
-        try:
-            return self._banning.ban(proven.offender, proven.reason, proof=proven.proof)
-        except NodeError as error:
-            log.warning("cannot save a ban for the next start: %s", error)
-            return True
+        return self._banning.ban(proven.offender, proven.reason, proof=proven.proof)
 
     def _involves_judge(self, proven: Proven, judges: Collection[PeerID]) -> bool:
         """Tell whether a judge has signed it. Other evidence can be made in any quantity."""

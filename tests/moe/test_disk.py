@@ -11,6 +11,7 @@ import torch
 import trio
 from torch import Tensor
 
+from benchmarks.week.disk import Disks
 from murmura.moe import disk
 from murmura.moe.disk import HOSTS
 from murmura.protocols.moe import returning
@@ -225,3 +226,19 @@ def test_what_was_handed_over_is_left_to_who_has_it_though_he_comes_back_later(
             assert not found[0].hosted & given
 
     virtual_time.run(main)
+
+
+def test_the_known_hosts_are_stored_once_there_is_room(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with keepers(folder=tmp_path) as (_, found):
+            await until(lambda: spread(found))
+            results = found[0].keeper._disk._checkpoints.results
+            await until(lambda: "the list of known hosts" in results.unsaved)
+        disks.full.clear()
+        assert await results.flush()
+        assert (tmp_path / "0" / FOLDER / HOSTS).exists()
+
+    disks = Disks()
+    disks.full.add(tmp_path / "0")
+    with disks.installed():
+        virtual_time.run(main)

@@ -82,6 +82,8 @@ def _wait_until_paused(node: ChosenNode) -> None:
             continue
         if status["life"]["state"] == "paused":
             return
+        if delay := status["life"].get("delay"):
+            raise NodeError(shown(delay), "free some disk space, and the pause completes by itself")
         waiting = waits_for(status)
         if (phrase := _NUMBER.sub("", waiting)) not in said:  # ignore countdown changes
             said.add(phrase)

@@ -19,6 +19,8 @@ def command(*, as_json: bool, node: ChosenNode) -> int:
         print_json(answer)
     elif answer["paused"]:
         click.echo(f"still paused: {answer['reason']}")
+    elif answer.get("delay"):
+        click.echo(f"not resumed yet: {answer['delay']}")
     else:
         click.echo("resumed" if answer["was_paused"] else "the node was not paused")
     return exit_codes.OK

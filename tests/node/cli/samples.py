@@ -26,6 +26,7 @@ STATUS: dict[str, Any] = {
         "reason": "no peer for 31 s",
         "since": "2026-08-23T10:14:00.000Z",
         "saving": False,
+        "delay": None,
         "since_seconds": 62.1,
     },
     "run": {

@@ -43,6 +43,8 @@ class FixedDaemon:
             "invite": INVITE,
             "peers": {"schema_version": 1, "peers": [{"peer_id": PEER, "faults": 0, "stage": 1}]},
             "drain": {"deadline_seconds": 20.0},
+            "pause": {"until": None},
+            "resume": {"paused": False, "was_paused": True},
         }
         self.draining: list[dict[str, Any]] = []
         """What `status` answers once `drain` was asked for; after the last one the daemon is gone."""
@@ -182,6 +184,17 @@ def test_drain_tells_of_what_the_node_could_not_write(
     daemon.lost = {"stage/1": "no space left on the disk"}
     assert ask(daemon, "drain") == exit_codes.LOST
     assert "stage/1 could not be written: no space left" in capsys.readouterr().err
+
+
+def test_pause_and_resume_report_a_delayed_restart(
+    daemon: FixedDaemon, capsys: pytest.CaptureFixture[str]
+) -> None:
+    daemon.answers["status"] = report = draining()
+    report["life"]["delay"] = daemon.answers["resume"]["delay"] = "the disk is full"
+    assert ask(daemon, "pause") != exit_codes.OK
+    assert "the disk is full" in capsys.readouterr().err
+    assert ask(daemon, "resume") == exit_codes.OK
+    assert capsys.readouterr().out == "not resumed yet: the disk is full\n"
 
 
 def draining(**pipeline: Any) -> dict[str, Any]:

@@ -21,6 +21,7 @@ from murmura.node.host.config import NodeConfig
 from murmura.node.host.files import write_atomically
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.room import Room
+from murmura.node.security.banning import Banning
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.validation import Validation
 from murmura.swarm.data.errors import DataError
@@ -193,6 +194,22 @@ def test_an_amendment_is_stored_once_there_is_room(tmp_path, full):
     play(tmp_path, script)
 
 
+def test_the_latest_bans_are_stored_once_there_is_room(tmp_path, full):
+    async def script(world):
+        node = await world.node(run=world.run_file())
+        await world.nursery.start(node.checkpoints.run)
+        full.add(node.paths.state_dir)
+        for reason in "first", "second":
+            node.banning.ban(STRANGER.peer_id, reason)
+        assert "the list of bans is not stored" in node.checkpoints.problem
+        full.clear()
+        await eventually(lambda: not node.checkpoints.problem)
+        restarted = Banning(node.paths.state_dir, node.host, node.network.unix_s)
+        assert [ban.reason for ban in restarted.live()] == ["second"]
+
+    play(tmp_path, script)
+
+
 def test_a_file_that_does_not_change_needs_no_room(tmp_path, full):
     write_atomically(tmp_path / "file", b"same")
     full.add(tmp_path)
@@ -229,7 +246,7 @@ def test_a_node_that_starts_on_a_full_disk_trains_once_there_is_room(tmp_path, f
 @pytest.mark.slow
 @pytest.mark.guard
 @pytest.mark.parametrize("mode", ["collective", "gossip", "pipeline"])
-def test_a_final_model_outlasts_a_full_disk_and_a_pause(tmp_path, monkeypatch, full, mode):
+def test_a_final_model_outlasts_a_full_disk(tmp_path, monkeypatch, full, mode):
     append = Journal.append  # it does not flush
     monkeypatch.setattr(Journal, "append", lambda *args: disk_is_full() if full else append(*args))
     write_run(tmp_path)
@@ -243,11 +260,8 @@ def test_a_final_model_outlasts_a_full_disk_and_a_pause(tmp_path, monkeypatch, f
         full.add(node.membership.folder)
         await until(service := await train(world, node), finished)
         await eventually(lambda: node.checkpoints.unwritten)
-        with pytest.raises(NodeError, match="a pause would lose the final model"):
-            node.pausing.pause(None)
         full.clear()
         await eventually(lambda: not (node.checkpoints.problem or service.progress().problems))
         assert (await node.checkpoints.scan())[0].manifest.version >= 3
-        assert node.pausing.pause(None)["paused"]
 
     play(tmp_path, script)
