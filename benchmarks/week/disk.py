@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+import stat
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -25,7 +26,7 @@ class Disks:
         """The directories in which no file can be stored."""
 
     def is_full(self, path: Path) -> bool:
-        return any(path.is_relative_to(folder) for folder in self.full)
+        return any(path.is_relative_to(folder) for folder in tuple(self.full))
 
     @contextmanager
     def installed(self) -> Iterator[None]:
@@ -34,10 +35,17 @@ class Disks:
 
     def _flush(self, descriptor: int) -> None:
         written = os.fstat(descriptor)
-        files = (path for folder in self.full for path in folder.rglob("*") if path.is_file())
-        if any(os.path.samestat(written, path.stat()) for path in files):
+        files = (path for folder in tuple(self.full) for path in folder.rglob("*"))
+        if any(_is_at(written, path) for path in files):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def _usage(self, path: str | Path) -> Any:
         usage = _real_usage(path)
         return usage._replace(free=0) if self.is_full(Path(path)) else usage
+
+
+def _is_at(file: os.stat_result, path: Path) -> bool:
+    try:
+        return stat.S_ISREG(file.st_mode) and os.path.samestat(file, path.stat())
+    except FileNotFoundError:  # another thread has deleted it
+        return False

@@ -105,6 +105,8 @@ class Node:
     """Where the operator keeps the run's data. After an amendment, `config` names a stored copy."""
     given: GivenFiles = field(default_factory=GivenFiles)
     """The run's model and text files that this node serves to members."""
+    serves_corpus: bool = False
+    """Members can download shards from the operator's copy."""
     evidence: EvidenceService | None = None
     """In a verified run, once it is running. It starts before training, which a pause may delay."""
     lag: LagMeter = field(default_factory=LagMeter)

@@ -177,9 +177,14 @@ class RunFiles:
             raise DataError(f"{folder} has only part of the weights: {_WHAT_HELPS['model']}")
         files = await trio.to_thread.run_sync(check_files, folder, model.sha256, model.files)
         sparse = SparseModel(
-            folder, files, self._weights_sha256, caller=node.caller, codec=codec, given=node.given,
+            folder,
+            files,
+            self._weights_sha256,
+            caller=node.caller,
+            codec=codec,
+            given=node.given,
             bytes_max=self._left_bytes,
-        )  # fmt: skip
+        )
         await sparse.open(donors)
         self._sparse = sparse
 

@@ -13,7 +13,7 @@ from murmura.node.assembly.run_end import RunEnd
 from murmura.node.assembly.sharing import serve_shards, shard_exchange
 from murmura.protocols.run import RunSpec, ShardsSpec
 from murmura.protocols.run.files import NamedFile
-from murmura.swarm.data.shards.feed import Feed, in_thread
+from murmura.swarm.data.shards.feed import NEXT_SHARDS, Feed, in_thread
 from murmura.swarm.data.shards.opening import Opening
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.hosting.compute import ComputeThread
@@ -68,7 +68,7 @@ class ShardSupply:
             progress,
             problems=(*feed.problems, *progress.problems),
             warnings=(*feed.warnings, *progress.warnings),
-            waiting_for="the next shards" if feed.is_stalled else progress.waiting_for,
+            waiting_for=NEXT_SHARDS if feed.is_stalled else progress.waiting_for,
         )
 
     async def _give_up_at_end(self, scope: trio.CancelScope) -> None:

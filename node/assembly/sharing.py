@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
@@ -19,8 +20,8 @@ from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec, Shard
 from murmura.protocols.run.files import NamedFile, list_of
 from murmura.swarm.data.corpus.source import save_prepared
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.shards.directory import root_of
 from murmura.swarm.data.shards.exchange import Members, ShardExchange
+from murmura.swarm.data.shards.feed import in_thread
 from murmura.swarm.data.shards.opening import SHARD_LIST, sources_of
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.files.sparse_model import stored_manifests
@@ -87,17 +88,21 @@ def shard_exchange(node: Node, data: ShardsSpec) -> ShardExchange:
 async def serve_shards(node: Node, exchange: ShardExchange, shards: tuple[NamedFile, ...]) -> None:
     if shares_text(node):
         log.info("text: %s", who_gets(private=node.membership.run_key is not None))
+        own = exchange.sources.own
+        node.serves_corpus = own is not None and await in_thread(os.path.exists, own)
     await exchange.serve(node.given, shards, shares=shares_text(node))
 
 
 def stop_warning(node: Node) -> str:
-    """Say what members lose when this node stops; empty if they do not depend on its corpus."""
+    """Say what members lose when this node stops; empty if they do not depend on its corpus.
+
+    It precedes the last checkpoint, so it must not touch the corpus, whose disk may have failed.
+    """
     run = node.membership.spec
     if run is None or not isinstance(run.data, ShardsSpec) or run.data.hub:
         return ""
-    serves_copy = shares_text(node) and node.data_place and root_of(node.data_place).exists()
     step = node.progress().step or node.checkpoints.status()["version"] or 0
-    if not (serves_copy and node.lifecycle.snapshot.peers and step < run.training.steps):
+    if not (node.serves_corpus and node.lifecycle.snapshot.peers and step < run.training.steps):
         return ""
     return (
         "this node serves the run's shards: unless another member has the corpus, training waits"

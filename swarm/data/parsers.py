@@ -225,7 +225,7 @@ def read_parquet(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
         raise arrow_problem(error) from error
 
 
-def missing_package(package: str, extra: str, error: ImportError | None = None) -> UnreadableError:
+def missing_package(package: str, extra: str, error: Exception | None = None) -> UnreadableError:
     """Return the error for a format whose library cannot be imported."""
     if error is None or isinstance(error, ModuleNotFoundError):
         return ParserUnavailableError(

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, BinaryIO, Final, TypeAlias
 
-from murmura.swarm.data.errors import ContentError
+from murmura.swarm.data.errors import ContentError, ParserUnavailableError
 from murmura.swarm.data.parsers import arrow_problem, missing_package
 
 SEPARATOR: Final = "\0"
@@ -85,7 +85,7 @@ def _pieces(values: Iterator[object], column: str) -> Iterator[str]:
 def _pyarrow() -> Any:
     try:
         import pyarrow.parquet
-    except ImportError as error:
+    except Exception as error:  # a build for another NumPy raises ValueError
         raise missing_package("pyarrow", "huggingface", error) from error
     return pyarrow
 
@@ -95,6 +95,8 @@ def _with_verdict(read: Reader, file: BinaryIO, encoding: str, column: str) -> I
         yield from read(file, encoding, column)
     except ContentError as error:
         yield f"{SEPARATOR}{error}"
+    except ParserUnavailableError:
+        raise
     except Exception as error:
         if not _is_damage(cause := error.__cause__ or error):
             raise

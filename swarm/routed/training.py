@@ -85,9 +85,15 @@ class Training:
         task = await self._context.checkpoints.with_room(self._read)
         assert isinstance(task.text, Corpus)
         build = partial(
-            open_learner, run, task, task.batches(0, salt=b""), compute.device,
-            seed=run.seed, spare_bytes=compute.spare_bytes, speedups=compute.speedups,
-        )  # fmt: skip
+            open_learner,
+            run,
+            task,
+            task.batches(0, salt=b""),
+            compute.device,
+            seed=run.seed,
+            spare_bytes=compute.spare_bytes,
+            speedups=compute.speedups,
+        )
         learner = await compute.run_own(build)
         try:
             key = await compute.run_own(self._key, learner, task.text)

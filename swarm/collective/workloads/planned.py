@@ -32,6 +32,7 @@ from murmura.swarm.collective.replica.rounds import Mean
 from murmura.swarm.collective.workloads.base import Workload
 from murmura.swarm.collective.workloads.prefetch import Prefetch
 from murmura.swarm.collective.workloads.throughput import Throughput
+from murmura.swarm.data.shards.feed import NEXT_SHARDS
 from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.sample import SECONDS_MAX as SAMPLE_SECONDS_MAX
 from murmura.swarm.mode import Progress, RunContext
@@ -74,7 +75,7 @@ class PlannedWorkload(Workload):
             speedup=self._overall_speedup if core.finished else self._recent_speedup,
         )
         if core.lacks_data:
-            return replace(progress, samples_per_second=None, waiting_for="the next shards")
+            return replace(progress, samples_per_second=None, waiting_for=NEXT_SHARDS)
         if core.stands_still and (core.in_reserve or core.is_outside):
             role = "standby" if core.in_reserve else progress.role
             return replace(progress, role=role, samples_per_second=None, waiting_for=_STILL)

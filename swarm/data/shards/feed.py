@@ -28,6 +28,8 @@ from murmura.swarm.data.shards.text import ShardedText
 
 log = logging.getLogger(__name__)
 
+NEXT_SHARDS: Final = "the next shards"
+"""What a node without data is waiting for, in its status."""
 _RETRY_S: Final = 2.0
 _RETRY_MAX_S: Final = 60.0
 _SPOT_PAIRS_MAX: Final = 8

@@ -165,7 +165,9 @@ class Opening:
         except OSError as error:
             raise DataError(f"cannot store the run's shards: {error.strerror}") from error
         self.text = ShardedText(
-            *(order, store, lambda text: encode_documents(encoder, text)),
+            order,
+            store,
+            partial(encode_documents, encoder),
             context=model.context,
             seed=run.seed,
         )
@@ -237,8 +239,7 @@ def _stored_validation(path: Path) -> tuple[list[Tokens], set[int]]:
     """Return the rows, if any, and the unreadable shards that were passed over for them."""
     try:
         stored = load_file(path)
-        return np.split(stored["tokens"], stored["ends"][:-1]), set(
-            map(int, stored.get("skipped", ()))
-        )
+        rows = np.split(stored["tokens"], stored["ends"][:-1])
+        return rows, set(map(int, stored.get("skipped", ())))
     except (OSError, SafetensorError, KeyError):
         return [], set()

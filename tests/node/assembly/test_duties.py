@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
+from pathlib import Path
+from unittest import mock
 
 import pytest
 import trio
@@ -85,6 +88,8 @@ def test_no_text_is_served_without_its_operators_consent(tmp_path, private):
         founder = await start(world, run=write_run(tmp_path), private=private)
         helper = await start(world, join=invite_of(founder), **HELPER)
         await helper.run_known.wait()
+        if private:
+            await served(founder, founder.run.data.sha256)
         await trio.sleep(2)
         assert (len(founder.given), len(helper.given)) == (int(private), 0)
 
@@ -128,7 +133,8 @@ def test_shards_are_served_during_a_pause_and_their_donor_is_named(tmp_path, sha
         await served(founder, founder.run.data.sha256)
         await served(founder, founder.run.model.sha256)
         founder.lifecycle.peers_counted(1)
-        assert "serves the run's shards" in stop_warning(founder)
+        with mock.patch.object(Path, "stat", side_effect=OSError(errno.ESTALE, "Stale handle")):
+            assert "serves the run's shards" in stop_warning(founder)
         assert not stop_warning(member)
         async with ComputeThread("hashing") as hashing:
             fetcher = FileFetcher(member.caller, hashing)

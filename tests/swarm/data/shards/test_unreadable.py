@@ -3,6 +3,7 @@
 import errno
 import io
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 import trio
@@ -54,6 +55,15 @@ def test_the_verdict_on_a_json_array_names_the_expected_form():
     shard = io.BytesIO(b'[{"text": "one"}, {"text": "two"}]')
     (verdict,) = shard_readers.SHARD_READERS["jsonl-shard"](shard, "", "text")
     assert "one JSON object per line" in verdict
+
+
+def test_a_broken_installation_is_no_verdict():
+    pieces = shard_readers.SHARD_READERS["parquet-shard"](io.BytesIO(), "", "text")
+    with (
+        pytest.raises(ParserUnavailableError, match="fails to load"),
+        mock.patch("builtins.__import__", side_effect=ValueError("numpy.dtype size changed")),
+    ):
+        next(pieces)
 
 
 def test_a_substitute_is_not_much_smaller_and_gives_no_validation_rows():
