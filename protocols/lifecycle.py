@@ -279,7 +279,7 @@ class Lifecycle:
                     self._lonely_since_s = now_s
                 effects = self._step(event, reason)
                 if effects and self._joined is not None:
-                    effects += self.handle(Joined(now_s, self._joined.reason))
+                    effects += self.handle(Joined(now_s, reason))
                 return effects
             case DrainAsked(_, reason, deadline_s):
                 return self._step(event, reason, Drain(deadline_s))

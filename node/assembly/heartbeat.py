@@ -14,6 +14,7 @@ from murmura.node.host.files import leave_deleted_folder
 from murmura.node.host.limits import usage
 from murmura.node.host.logs import DISPLAY
 from murmura.node.host.systemd import Supervisor
+from murmura.protocols.founding import ADMISSION, MODEL_HOLDER
 from murmura.protocols.health import GRACE_S, Facts
 from murmura.swarm.hosting.progress import chunks_done
 
@@ -27,13 +28,20 @@ LINE_EVERY: Final = 6
 
 LOOK_EVERY_S: Final = 1.0
 """Interval between training health checks, which cost a few comparisons."""
+_HOLDER_LOOKS: Final = 5
+"""Checks until a wait for the model is logged. A new node needs a moment to find the members."""
 
 
 async def watch_health(node: Node) -> None:
-    """Log whenever training becomes unhealthy or recovers, until cancelled."""
-    unhealthy, chunks = False, chunks_done()
+    """Log whenever training becomes unhealthy, recovers or lacks a model, until cancelled."""
+    unhealthy = False
+    chunks = chunks_done()
+    holder_looks = 0
     while True:
         progress = node.progress()
+        holder_looks = holder_looks + 1 if progress.waiting_for in (MODEL_HOLDER, ADMISSION) else 0
+        if holder_looks == _HOLDER_LOOKS:
+            log.warning("waiting for %s", progress.waiting_for)
         node.pace.take(trio.current_time() - node.started_s, progress)
         is_loading, chunks = progress.step is None and chunks_done() != chunks, chunks_done()
         if node.trains:

@@ -95,7 +95,7 @@ class Joining:
         task_status.started()
         node = self._node
         if node.membership.first:
-            node.lifecycle.joined("first node of a new swarm")
+            node.lifecycle.joined("starting without other members")
         if node.membership.first or founder_of(node.membership.named) != node.peer_id:
             node.founding_known.set()
         elif node.membership.was_with_others:

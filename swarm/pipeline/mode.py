@@ -15,6 +15,7 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.divergence import HALTED, Divergence
+from murmura.protocols.founding import ADMISSION
 from murmura.protocols.frames import Limits
 from murmura.protocols.generation.calls import GENERATE_SERVICE
 from murmura.protocols.ids import PeerID, RunID
@@ -385,6 +386,8 @@ class PipelineMode:
         peer = self._peer
         if peer is not None and peer.restarting is not None and peer.restarting.mutes_ledger:
             return peer.restarting.core.waiting_because
+        if ledger.record is None and self._context.has_begun():
+            return ADMISSION
         why = ledger.waiting_because or (ledger.lead.waiting_for() if ledger.lead else None)
         if ledger.member is not None and (
             holder := self._holders.awaited(ledger.view, ledger.silent(trio.current_time()))

@@ -11,7 +11,7 @@ from safetensors.torch import load_file
 
 from murmura.node.assembly.crediting import Crediting
 from murmura.node.assembly.starter import watch_beginning
-from murmura.protocols.founding import MODEL_HOLDER
+from murmura.protocols.founding import ADMISSION, MODEL_HOLDER
 from murmura.protocols.moe import evidence, returning
 from murmura.swarm.state.abandoned import scan_abandoned
 from tests import virtual_time
@@ -266,8 +266,10 @@ def test_a_pipeline_that_resumes_from_a_stale_stage_keeps_the_later_step(tmp_pat
 
 
 @slow
-@pytest.mark.parametrize("mode", ["gossip", "moe", "collective"])
+@pytest.mark.parametrize("mode", ["gossip", "moe", "collective", "pipeline"])
 def test_newcomers_wait_while_the_only_trainer_is_paused(tmp_path, mode):
+    awaited = ADMISSION if mode == "pipeline" else MODEL_HOLDER
+
     async def script(week):
         await week.start("a")
         await week.reach("a", 60)
@@ -280,7 +282,7 @@ def test_newcomers_wait_while_the_only_trainer_is_paused(tmp_path, mode):
                 await week.start(name)
             await trio.sleep(60)
             assert week.step("b") == week.step("c") == 0
-            assert {s.progress().waiting_for for s in week.services.values()} == {MODEL_HOLDER}
+            assert {s.progress().waiting_for for s in week.services.values()} == {awaited}
         await week.kill("a")
         await week.start("a")
         await week.reach("b", 1)

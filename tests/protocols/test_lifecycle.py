@@ -200,6 +200,7 @@ def test_a_node_that_joined_while_it_was_paused_goes_on_to_sync_when_it_resumes(
         LifecycleState.JOINING,
         LifecycleState.SYNCING,
     ]
+    assert lifecycle.snapshot.reason == "the owner"
 
 
 def test_a_paused_node_is_never_isolated() -> None:

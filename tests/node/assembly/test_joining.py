@@ -20,6 +20,7 @@ from murmura.node.assembly.status import build_status, one_line, unhealthy_reaso
 from murmura.node.errors import IdentityTakenError
 from murmura.node.host.identity import Identity
 from murmura.protocols.duplicate import Start
+from murmura.protocols.founding import MODEL_HOLDER
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.pipeline.view import Member, Record
 from murmura.protocols.ports import StreamClosedError
@@ -561,6 +562,21 @@ def test_a_clock_that_goes_wrong_later_is_noticed_too(tmp_path: Path) -> None:
         assert unhealthy_reasons(other) == unhealthy_reasons(first) == []
 
     play(tmp_path, scene)
+
+
+def test_a_wait_for_the_model_is_logged_once(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scene(world: World) -> None:
+        node = await world.node(run=world.run_file())
+        service = PlayedService(0)
+        service.progress = lambda: Progress(waiting_for=MODEL_HOLDER)
+        world.nursery.start_soon(node.services.keep_running, service)
+        world.nursery.start_soon(watch_health, node)
+        await trio.sleep(30)
+
+    play(tmp_path, scene)
+    assert caplog.text.count("offline or paused") == 1
 
 
 def test_a_run_that_stands_still_is_unhealthy_and_one_that_goes_on_again_is_not(
