@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from contextlib import suppress
 from dataclasses import dataclass
@@ -79,7 +80,7 @@ def _is_served(membership: Membership, config: NodeConfig, place: str) -> bool:
 
 def _has_data(config: NodeConfig, place: str) -> bool:
     """A node that does not train may have a run file that names another machine's path."""
-    return config.train or (bool(place) and root_of(place).exists())
+    return config.train or (bool(place) and os.path.exists(root_of(place)))
 
 
 def _shell_word(place: str, *, is_part: bool) -> str:

@@ -56,7 +56,7 @@ def hashed(paths: Mapping[str, Path], known: KnownHashes | None = None) -> tuple
 def root_of(place: str) -> Path:
     """Return the directory to which the names of `shard_paths` are relative."""
     path = Path(place).expanduser()
-    if path.exists():
+    if os.path.exists(path):  # `Path.exists` raises for a path that may not be read
         return path if path.is_dir() else path.parent
     return Path(*itertools.takewhile(lambda part: not set(part) & set("*?["), path.parts))
 

@@ -1,4 +1,4 @@
-"""A restart for a pause or an amendment loses nothing on a full disk."""
+"""A restart for a pause loses nothing on a full disk."""
 
 from pathlib import Path
 

@@ -15,6 +15,7 @@ import trio
 from benchmarks.week.disk import Disks
 from murmura.node.amendments.store import Store
 from murmura.node.assembly.amendments import Amendments
+from murmura.node.assembly.restart import wait_until_stored
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.errors import LostError, NodeError
 from murmura.node.host.config import NodeConfig
@@ -34,7 +35,7 @@ from tests.node.nodes import invite_of
 from tests.node.run.test_checkpoints import COMPUTE, RUN, disk_is_full, part
 from tests.node.test_collective import finished, play, train, until
 from tests.node.test_text_travels import write_run
-from tests.protocols.test_amendments import EMPTY, STRANGER, amended
+from tests.protocols.test_amendments import EMPTY, STRANGER, amended, phase
 
 USED, NEEDED = "a" * 64, "b" * 64
 
@@ -190,6 +191,27 @@ def test_an_amendment_is_stored_once_there_is_room(tmp_path, full):
         full.clear()
         await eventually(lambda: not member.checkpoints.problem)
         assert Store(member.membership.folder, chain.original).newest().rank == chain.rank
+
+    play(tmp_path, script)
+
+
+def test_the_restart_for_an_amendment_waits_until_its_phase_is_stored(tmp_path, full):
+    chain = amended(EMPTY, phase=phase())
+
+    async def script(world):
+        node = await world.node(spec=chain.original, train=False, host=False)
+        store = Store(node.membership.folder, chain.original)
+        store.keep(chain)
+        full.add(node.membership.folder)
+        for service in node.checkpoints, node.pausing, Amendments(node):
+            await world.nursery.start(service.run)
+        await node.lifecycle.drain_asked.wait()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(wait_until_stored, node)
+            await eventually(lambda: "the next phase" in node.lifecycle.delay)
+            full.clear()
+        store.enter_scheduled()
+        assert store.active().rank == chain.rank
 
     play(tmp_path, script)
 

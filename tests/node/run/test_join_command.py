@@ -112,3 +112,9 @@ def test_the_place_is_one_shell_word_without_the_home_directory(tmp_path, monkey
     monkeypatch.setenv("HOME", "/home/ann")
     monkeypatch.setattr(Path, "cwd", lambda: Path("/home/ann/work"))
     assert command_for(tmp_path, place, EXAMPLES).data == word
+
+
+def test_a_helper_has_no_data_at_a_path_that_cannot_be_examined(tmp_path):
+    place = "/" + "x" * 300 + "/letters"  # fails like a forbidden path, even for root
+    command = command_for(tmp_path, place, private=True, train=False, host=False)
+    assert "letters" in command.text("INVITE")
