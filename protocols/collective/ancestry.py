@@ -3,7 +3,7 @@
 Recent lineage hashes cover only a few rounds. An `Ancestry` covers the whole run in little space,
 because a lineage forks only where its group changes. It follows the first fragment's rounds.
 
-A peer that starts from step 0 without founding the run cannot tell whether the run has gone on
+A peer that starts from step 0 without founding the run cannot tell whether the run has continued
 elsewhere. Its ancestry is *open*: anybody may be a member. It closes for good when the peer shares
 a state with one whose ancestry is closed, as the founder's is.
 """
