@@ -403,6 +403,7 @@ async def _work(
         await _drain(node, supervisor)
         if await wait_until_stored(node):
             await _drain(node, supervisor)  # the last attempt, which settles what is lost
+        node.had_finished = bool(node.progress().finished)
         services.cancel_scope.cancel()
 
 

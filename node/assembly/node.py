@@ -105,6 +105,8 @@ class Node:
     """Where the operator keeps the run's data. After an amendment, `config` names a stored copy."""
     given: GivenFiles = field(default_factory=GivenFiles)
     """The run's model and text files that this node serves to members."""
+    had_finished: bool = False
+    """Training was finished when the node drained. A mode that has ended no longer tells."""
     serves_corpus: bool = False
     """Members can download shards from the operator's copy."""
     evidence: EvidenceService | None = None

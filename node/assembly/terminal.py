@@ -121,9 +121,8 @@ def checkpoint_line(node: Node) -> str:
         return f"the newest checkpoint is still that of step {step:,}; `murmura run` resumes"
     if progress.step is not None and not node.run.shares_steps:
         step = progress.step
-    then = (
-        "`murmura export PATH` writes the model" if progress.finished else "`murmura run` resumes"
-    )
+    is_finished = progress.finished or node.had_finished
+    then = "`murmura export PATH` writes the model" if is_finished else "`murmura run` resumes"
     return f"checkpoint saved at step {step:,}; {then}"
 
 

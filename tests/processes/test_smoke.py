@@ -90,6 +90,7 @@ def test_two_nodes_train_one_model_and_resume_it(tmp_path, command):
         assert all(tensor.isfinite().all() for tensor in model.values())
         torch.testing.assert_close(model_of(first), model, rtol=0, atol=0)
         assert second.stop() == 0
+        assert "writes the model" in second.log.read_text().partition("stopped: ")[2]
         assert len(first.family()) >= 3
         first.kill()
         assert first.left_behind() == set()
