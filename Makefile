@@ -32,6 +32,7 @@ install: ## Install or upgrade Murmura in .venv for production, with only these 
 
 setup: $(STAMP) ## Create .venv with the versions in constraints.txt and the extras that install here.
 
+$(STAMP): INSTALL += --no-compile
 $(STAMP): pyproject.toml constraints.txt
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	@echo "installing into $(VENV) (a few minutes the first time)" >&2
@@ -45,6 +46,8 @@ $(STAMP): pyproject.toml constraints.txt
 	done
 	@# libp2p depends on trio-typing, whose outdated stubs would hide trio's own types from mypy.
 	@rm -rf $(VENV)/lib/python*/site-packages/trio-stubs
+	@# pip would compile on one core. Like pip, skip files that are not valid for this Python.
+	@$(BIN)/python -W ignore -m compileall -qq -j 0 $(VENV)/lib || true
 	@touch $@
 
 demo: setup ## Train a model on six local nodes, and kill some during the run.
@@ -59,7 +62,7 @@ reference: setup ## Regenerate docs/reference from --help, the run-file schema, 
 lint: setup ## Check formatting, lint and types.
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
-	$(BIN)/mypy
+	$(BIN)/mypy --num-workers auto
 
 test: lint ## Lint, unit and trio tests, simulator regressions, one process test per mode.
 	$(PYTEST) -m "($(QUICK)) and not soak"
@@ -68,8 +71,9 @@ test-journeys: setup ## The manual's commands, and the slower data-loss and secu
 	$(PYTEST) -m "(journey or guard) and not ($(QUICK)) and not soak" \
 	  --no-loadscope-reorder tests/journeys $(MARKED)
 
+# Compiling every installed module would take longer than the test itself.
 test-install: setup ## Install the last commit with only its declared dependencies, and train.
-	$(BIN)/python -m benchmarks.first_run --json --any-speed
+	PIP_COMPILE=false $(BIN)/python -m benchmarks.first_run --json --any-speed
 
 # Each of these tests starts several daemons, so a further worker would starve them.
 test-processes: JOBS = $(shell nproc)

@@ -76,7 +76,7 @@ PURE = ("trio", "torch", "hivemind", "libp2p", "asyncio", "socket", "numpy")
 
 def _imported_names(path: Path) -> Iterator[tuple[str, str]]:
     """Yield (module, name) for each `from module import name`, and (module, "") for `import module`."""
-    for node in ast.walk(_parsed(path)):
+    for node in _import_statements(path):
         if isinstance(node, ast.Import):
             yield from ((alias.name, "") for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module:
@@ -94,6 +94,12 @@ def _imports(path: Path, modules: Container[str] = ()) -> Iterator[str]:
 
 
 @functools.cache
+def _import_statements(path: Path) -> list[ast.AST]:
+    """Caching whole trees would slow down garbage collection in all later tests."""
+    nodes = ast.walk(_parsed(path))
+    return [node for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)]
+
+
 def _parsed(path: Path) -> ast.Module:
     return ast.parse(path.read_text("utf-8"))
 
