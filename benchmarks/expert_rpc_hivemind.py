@@ -64,8 +64,10 @@ def ask(address: str, peer: str) -> None:
 
 
 def _do(question: dict[str, Any], experts: dict[str, RemoteExpert]) -> dict[str, Any]:
-    name, at_once = question["name"], question["at_once"]
-    expert, spec = experts[name], SPECS[name]
+    name = question["name"]
+    at_once = question["at_once"]
+    expert = experts[name]
+    spec = SPECS[name]
 
     repeated: list[str] = []
 

@@ -75,13 +75,19 @@ async def main(folder: Path, threads: int) -> None:
         ComputeThread("compute", prepare=torch_threads(threads), batch_max=1 << 16) as compute,
         trio.open_nursery() as nursery,
     ):
-        guard, directory = Guard(), _Told()
+        guard = Guard()
+        directory = _Told()
         caller = Caller(host, hello=Hello(run=RUN), limits=LIMITS, guard=guard)
         peer = ExpertPeer(
-            me=host.peer_id, run=RUN, directory=directory, caller=caller, compute=compute,
-            unix_s=unix_s, rate=lambda step: SGD.lr,
+            me=host.peer_id,
+            run=RUN,
+            directory=directory,
+            caller=caller,
+            compute=compute,
+            unix_s=unix_s,
+            rate=lambda step: SGD.lr,
             settings=PeerSettings(clip_norm=0.0, staleness_max=1 << 20),
-        )  # fmt: skip
+        )
         endpoints = Endpoints(host, RUN, run_key=None, guard=guard, rates=UNLIMITED, limits=LIMITS)
         for name, spec in SPECS.items():
             uid = ExpertUID(name, (0,))
@@ -120,7 +126,8 @@ async def _do(
         ):
             await trio.sleep(0.01)
         return {}
-    name, calls = question["name"], question["calls"]
+    name = question["name"]
+    calls = question["calls"]
     if question["do"] == "local":
         expert = peer.server.experts[ExpertUID(name, (0,))]
         return await compute.run_own(_local, peer, expert, rows_of(name), calls)
@@ -130,7 +137,9 @@ async def _do(
 
 def _remote(peer: ExpertPeer, name: str, calls: int, at_once: int) -> Timed:
     """Call from threads that wait, as a layer does."""
-    spec, uid, x = SPECS[name], ExpertUID(name, (0,)), rows_of(name)
+    spec = SPECS[name]
+    uid = ExpertUID(name, (0,))
+    x = rows_of(name)
 
     def call() -> None:
         (answered,) = peer.network.forward([(uid, x)], out_row=(spec.width,))

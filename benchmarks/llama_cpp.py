@@ -39,7 +39,8 @@ def gguf_perplexity_ratio(model_folder: Path) -> float | None:
         if value.requires_grad
     }
     with tempfile.TemporaryDirectory() as scratch:
-        file, folder = Path(scratch, "model.gguf"), Path(scratch, "merged")
+        file = Path(scratch, "model.gguf")
+        folder = Path(scratch, "merged")
         for path in (file, folder):
             save_model(path, run, adapters, describe(run, 0), merge=True)
         return perplexity_ratio(file, folder, _TEXT.read_text("utf-8").strip())

@@ -76,7 +76,8 @@ def _run_all(pool: ProcessPoolExecutor, jobs: Iterable[Job]) -> dict[Job, Outcom
     runs: dict[Job, Outcome] = {}
     waiting = {pool.submit(cases.run, job): job for job in jobs}
     for done in as_completed(waiting):
-        job, outcome = waiting[done], done.result()
+        job = waiting[done]
+        outcome = done.result()
         runs[job] = outcome
         print(
             f"{len(runs)}/{len(waiting)} {name_of(job.experts)} {_words(job)} seed={job.seed} rate={job.rate}: "

@@ -54,7 +54,8 @@ def _measured(folder: Path) -> dict[str, Any]:
         for node in (*honest, false):
             node.wait_until(lambda status: _section(status).get("step"), _START_S)
         had = _section(false.ask("status"))["experts_hosted"]
-        began_s, found_s = time.monotonic(), None
+        began_s = time.monotonic()
+        found_s = None
         while time.monotonic() < began_s + MEASURED_S:
             if found_s is None and any(_found_by(node) for node in honest):
                 found_s = round(time.monotonic() - began_s, 1)

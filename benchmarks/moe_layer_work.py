@@ -56,7 +56,8 @@ class Steps:
         each_s: list[float] = []
         began_s = time.monotonic()
         while time.monotonic() - began_s < seconds:
-            at_s, failed = time.monotonic(), self.failed
+            at_s = time.monotonic()
+            failed = self.failed
             self.step()
             if self.failed == failed:
                 each_s.append(time.monotonic() - at_s)

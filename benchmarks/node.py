@@ -112,7 +112,9 @@ def _six(folder: Path) -> dict[str, float]:
             stack.enter_context(
                 LocalNode(
                     folder / f"six{number}",
-                    *("--run", str(run), *IDLE_FLAGS),
+                    "--run",
+                    str(run),
+                    *IDLE_FLAGS,
                     *(
                         ("--listen", address)
                         if number == 0

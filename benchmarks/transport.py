@@ -85,7 +85,8 @@ class Bench:
         )
 
     def _sample(self, client: Worker, server: Worker, question: dict[str, Any]) -> Sample:
-        server_s, p2pd_s = server.ask(do="cpu")["cpu_seconds"], self._p2pd_cpu_s()
+        server_s = server.ask(do="cpu")["cpu_seconds"]
+        p2pd_s = self._p2pd_cpu_s()
         answer = client.ask(**question)
         return Sample(
             answer["seconds"],
@@ -157,7 +158,8 @@ def _streams(bench: Bench, streams: int, repetitions: int, *, suffix: str) -> di
         _say(
             f"{streams} stream(s): ours {ours[-1].mb_s:.0f} MB/s, hivemind {theirs[-1].mb_s:.0f} MB/s"
         )
-    mb_s, hivemind_mb_s = _median(ours, "mb_s"), _median(theirs, "mb_s")
+    mb_s = _median(ours, "mb_s")
+    hivemind_mb_s = _median(theirs, "mb_s")
     result = {
         f"stream_mb_s{suffix}": round(mb_s, 1),
         f"hivemind_stream_mb_s{suffix}": round(hivemind_mb_s, 1),

@@ -75,7 +75,8 @@ class _Side:
             await P2P.send_raw_data(data, writer, chunk_size=chunk_bytes)
             await reader.readexactly(1)
 
-        began_s, began_cpu_s = time.monotonic(), time.process_time()
+        began_s = time.monotonic()
+        began_cpu_s = time.process_time()
         await asyncio.gather(*(send(*pair) for pair in self._open[:streams]))
         return {
             "seconds": time.monotonic() - began_s,

@@ -98,7 +98,8 @@ class _Side:
             )
             assert answer.message == {"bytes": len(data)}
 
-        began_s, began_cpu_s = time.monotonic(), time.process_time()
+        began_s = time.monotonic()
+        began_cpu_s = time.process_time()
         async with trio.open_nursery() as nursery:
             for _ in range(streams):
                 nursery.start_soon(call)

@@ -88,7 +88,8 @@ def family_of(pid: int) -> list[int]:
                 stat = (entry / "stat").read_bytes()
                 parent = int(stat.rpartition(b")")[2].split()[1])
                 children.setdefault(parent, []).append(int(entry.name))
-    family, todo = [], [pid]
+    family = []
+    todo = [pid]
     while todo:
         family.append(todo.pop())
         todo += children.get(family[-1], [])

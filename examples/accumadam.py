@@ -29,8 +29,10 @@ class AccumAdam(torch.optim.Optimizer):
                     self._update(parameter, group)
 
     def _update(self, parameter, group):
-        state, gradient = self.state[parameter], parameter.grad
-        (beta1, beta2), window = group["betas"], group["window"]
+        state = self.state[parameter]
+        gradient = parameter.grad
+        beta1, beta2 = group["betas"]
+        window = group["window"]
         if not state:
             state.update({name: torch.zeros_like(parameter) for name in ("m", "v", "mean")}, step=0)
         updates = state["step"] // window + 1
@@ -58,13 +60,18 @@ if __name__ == "__main__":
     parser.add_argument("--listen", default="/ip4/0.0.0.0/tcp/0")
     options = parser.parse_args()
     x, y = map(torch.tensor, load_digits(return_X_y=True))
-    x, model = x.float() / 8 - 1, network()
+    x = x.float() / 8 - 1
+    model = network()
     optimizer = AccumAdam(model.parameters(), lr=3e-3)
     strategy = murmura.Gossip(batch_every_s=0.02)  # leaves others time to join
     swarm = murmura.attach(
-        optimizer, options.invite, model=model, steps=options.steps, listen=(options.listen,),
+        optimizer,
+        options.invite,
+        model=model,
+        steps=options.steps,
+        listen=(options.listen,),
         strategy=None if options.invite else strategy,
-    )  # fmt: skip
+    )
     while not swarm.finished:
         chosen = torch.randint(1400, (16,))
         optimizer.zero_grad()

@@ -16,7 +16,8 @@ from torch import nn
 
 import murmura
 
-STEPS, RATE = 600, 0.01
+STEPS = 600
+RATE = 0.01
 
 
 class BinaryLinear(nn.Linear):
@@ -52,13 +53,18 @@ if __name__ == "__main__":
     parser.add_argument("--listen", default="/ip4/0.0.0.0/tcp/0")
     options = parser.parse_args()
     x, y = map(torch.tensor, load_digits(return_X_y=True))
-    x, model = x.float() / 8 - 1, network()
+    x = x.float() / 8 - 1
+    model = network()
     adam = torch.optim.Adam(model.parameters(), lr=RATE)
     strategy = murmura.DiLoCo(method="lion", local_steps=10, peers_to_start=options.peers)
     swarm = murmura.attach(
-        adam, options.invite, model=model, steps=STEPS, listen=(options.listen,),
+        adam,
+        options.invite,
+        model=model,
+        steps=STEPS,
+        listen=(options.listen,),
         strategy=None if options.invite else strategy,
-    )  # fmt: skip
+    )
     for _ in steps(model, adam, x[:1400], y[:1400]):
         if swarm.finished:
             break

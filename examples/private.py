@@ -22,7 +22,11 @@ from transformers import AutoModelForCausalLM, AutoTokenizer
 
 import murmura
 
-BATCH, TOKENS, PASSES, RATE, DELTA = 64, 24, 2, 0.01, 1e-5
+BATCH = 64
+TOKENS = 24
+PASSES = 2
+RATE = 0.01
+DELTA = 1e-5
 IGNORED = -100
 
 
@@ -53,9 +57,14 @@ def private_steps(model, optimizer, rows, loss_of, *, epsilon, passes=PASSES):
     engine = PrivacyEngine(accountant="rdp")
     loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(rows), BATCH)
     model, optimizer, loader = engine.make_private_with_epsilon(
-        module=model.train(), optimizer=optimizer, data_loader=loader,
-        target_epsilon=epsilon, target_delta=DELTA, epochs=passes, max_grad_norm=0.1,
-    )  # fmt: skip
+        module=model.train(),
+        optimizer=optimizer,
+        data_loader=loader,
+        target_epsilon=epsilon,
+        target_delta=DELTA,
+        epochs=passes,
+        max_grad_norm=0.1,
+    )
     for _ in range(passes):
         for (batch,) in loader:
             optimizer.zero_grad()
@@ -82,13 +91,19 @@ def main():
     model = adapted(AutoModelForCausalLM.from_pretrained(options.model))
     adam = torch.optim.Adam([p for p in model.parameters() if p.requires_grad], lr=RATE)
     strategy = murmura.DiLoCo(
-        local_steps=4, outer_rate=1.0, outer_momentum=0.0,
-        aggregate="clip", peers_to_start=options.peers,
-    )  # fmt: skip
+        local_steps=4,
+        outer_rate=1.0,
+        outer_momentum=0.0,
+        aggregate="clip",
+        peers_to_start=options.peers,
+    )
     swarm = murmura.attach(
-        adam, options.invite, model=model, listen=(options.listen,),
+        adam,
+        options.invite,
+        model=model,
+        listen=(options.listen,),
         strategy=None if options.invite else strategy,
-    )  # fmt: skip
+    )
     torch.seed()  # others must not be able to predict the samples or the noise
     *_, engine = private_steps(model, adam, rows, token_loss, epsilon=options.epsilon)
     swarm.leave()

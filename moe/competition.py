@@ -109,7 +109,8 @@ class Contest:
 
     def _distillation(self) -> Tensor:
         """Return the mean squared error between the gate's policy and the competition's."""
-        answered, winners = self._answered[self._competing], self.used[self._competing]
+        answered = self._answered[self._competing]
+        winners = self.used[self._competing]
         predicted = self._scores[self._competing].masked_fill(~answered, -torch.inf).softmax(dim=1)
         errors = (predicted - self._affinities[self._competing].softmax(dim=1)).square()
         return errors[answered].mean() + WINNERS_WEIGHT * errors[winners].mean()

@@ -98,9 +98,12 @@ def part_of(expert: Expert) -> Part:
         return hosted.version, hosted.snapshot()
 
     return Part(
-        part_name(expert.uid), hosted.version, snapshot, hosted.load,
+        part_name(expert.uid),
+        hosted.version,
+        snapshot,
+        hosted.load,
         facts=lambda version: PartFacts(epoch=expert.epoch),
-    )  # fmt: skip
+    )
 
 
 def part_kept(uid: ExpertUID, held: Held, expected: Mapping[str, TensorSpec]) -> Part:
@@ -111,10 +114,12 @@ def part_kept(uid: ExpertUID, held: Held, expected: Mapping[str, TensorSpec]) ->
         return PartFacts(epoch=held.offer.epoch, note=note)
 
     return Part(
-        part_name(uid), held.offer.version,
-        lambda: (held.offer.version, tensors_of(held.snapshot, expected)), lambda tensors: None,
+        part_name(uid),
+        held.offer.version,
+        lambda: (held.offer.version, tensors_of(held.snapshot, expected)),
+        lambda tensors: None,
         facts=facts,
-    )  # fmt: skip
+    )
 
 
 def tensors_of(snapshot: Snapshot, expected: Mapping[str, TensorSpec]) -> Mapping[str, Tensor]:
@@ -129,7 +134,8 @@ def sign(
     signer: Signer, run: RunID, uid: ExpertUID, generation: int, snapshot: Snapshot
 ) -> SnapshotOffer:
     """Sign a snapshot of an expert that we host."""
-    version, root = snapshot.manifest.version, snapshot.manifest.root
+    version = snapshot.manifest.version
+    root = snapshot.manifest.root
     unsigned = SnapshotOffer(str(uid), generation, version, root, signer.peer_id, bytes(64))
     return replace(unsigned, signature=signer.sign(signed_bytes(run, unsigned)))
 

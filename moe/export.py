@@ -56,7 +56,8 @@ class Export:
         Raises:
           ExportRefusedError, OSError
         """
-        run, model = self.context.run, self.context.run.model
+        run = self.context.run
+        model = self.context.run.model
         spec = run.settings(MoeSpec)
         assert isinstance(model, ByteTransformerSpec)
         trunks = await self._trunks()
@@ -90,12 +91,17 @@ class Export:
 
     async def _expert(self, uid: ExpertUID) -> tuple[int, Mapping[str, Tensor]]:
         """Return an expert's step count and state, from this node or its host."""
-        own, resources = self.peer.server.experts.get(uid), self.resources
+        own = self.peer.server.experts.get(uid)
+        resources = self.resources
         if own is not None and not own.frozen and not own.replica:
             return await resources.compute.run_own(part_of(own).snapshot)
         fetch = Fetch(
-            resources.caller, resources.codec, self.placing.expected, part=part_name(uid), version=None,
-        )  # fmt: skip
+            resources.caller,
+            resources.codec,
+            self.placing.expected,
+            part=part_name(uid),
+            version=None,
+        )
         problem = "it has no host"
         for _ in range(_TRIES):
             hosts = [
@@ -126,9 +132,15 @@ class _Whole:
     async def add(self, part: str, state: Mapping[str, Tensor]) -> None:
         context = self._context
         write = functools.partial(
-            write_checkpoint, context.folder / WHOLE, context.run.run_id, part, self.step, state,
-            PartFacts(), now_unix_s=context.unix_s(),
-        )  # fmt: skip
+            write_checkpoint,
+            context.folder / WHOLE,
+            context.run.run_id,
+            part,
+            self.step,
+            state,
+            PartFacts(),
+            now_unix_s=context.unix_s(),
+        )
         self._files[part] = (await trio.to_thread.run_sync(write)).manifest.sha256
 
     async def finish(self) -> StartSpec:

@@ -26,12 +26,14 @@ _EXPERT_VECTORS: Final = 4
 
 def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     """Estimate the memory of the trunk and of one expert; () if scripts define the experts."""
-    model, spec = run.model, run.settings(MoeSpec)
+    model = run.model
+    spec = run.settings(MoeSpec)
     if not isinstance(model, ByteTransformerSpec):
         return ()
     moments = optimizer_vectors(run.optimizer)
     size = DTYPE_BYTES[model.dtype]
-    trunk, expert = trunk_parameters(model, spec), expert_parameters(model, spec)
+    trunk = trunk_parameters(model, spec)
+    expert = expert_parameters(model, spec)
     count = sum(map(len, spec.grids(model.layers)))
 
     def part(name: str, parameters: int, vectors: int, layers: int) -> Forecast:
@@ -62,7 +64,8 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
 
 def trunk_parameters(model: ByteTransformerSpec, spec: MoeSpec) -> int:
     """Count the parameters outside the experts: attention, gates, embedding and head."""
-    width, places = model.width, sum(spec.grid)
+    width = model.width
+    places = sum(spec.grid)
     gate = width * places
     if spec.router == "x-moe":
         part = COSINE_WIDTH // len(spec.grid)

@@ -139,7 +139,8 @@ class RemoteMixtureOfExperts(nn.Module):
 
     def _scores(self, coordinates: Sequence[Tensor]) -> tuple[Tensor, Sequence[ExpertUID]]:
         """Return the candidate experts' scores, with noise in training, and set `balance`."""
-        groups, device = len(coordinates[0]), coordinates[0].device
+        groups = len(coordinates[0])
+        device = coordinates[0].device
         best = [of.detach().amax(dim=0).tolist() for of in coordinates]
         uids = self._network.find(self.grid, best, beam=max(BEAM_MIN, 4 * self.k))
         if not uids:
@@ -288,7 +289,9 @@ class _Outputs(torch.autograd.Function):
         calls: Sequence[_Call],
         stats: LayerStats,
     ) -> Tensor:
-        ctx.network, ctx.calls, ctx.stats = network, calls, stats
+        ctx.network = network
+        ctx.calls = calls
+        ctx.stats = stats
         ctx.shape = rows.shape
         return _received(calls)
 

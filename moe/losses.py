@@ -43,8 +43,10 @@ class Losses:
         self._generations[uid] = generation
         async with self._lock:
             if self._first is None or trio.current_time() > self._first_s + _TOGETHER_S:
-                self._first, self._first_s = Abandoned(part.version, steps), trio.current_time()
-                self._steps, self._unsaved = {}, set()
+                self._first = Abandoned(part.version, steps)
+                self._first_s = trio.current_time()
+                self._steps = {}
+                self._unsaved = set()
             # The directory is named after these two; the checkpoint has the snapshot's own version.
             named = replace(part, version=self._first.step)
             item = await self._checkpoints.abandon(named, thread, steps=self._first.steps)

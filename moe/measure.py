@@ -26,7 +26,8 @@ def measure(run: RunSpec, path: str, seconds: float, device: str = "cpu") -> Ite
 
 def rows_per_s(run: RunSpec, seconds: float, device: str = "cpu") -> float:
     """Measure one expert's forward and backward rows per second, for `seconds` on this thread."""
-    model, spec = run.model, run.settings(MoeSpec)
+    model = run.model
+    spec = run.settings(MoeSpec)
     assert isinstance(model, ByteTransformerSpec)
     uid = next(iter(spec.uids(model.layers)))
     hosted = HostedModule(

@@ -221,7 +221,8 @@ class MoeMode:
         return state
 
     def _new_peer(self, resources: Resources) -> ExpertPeer:
-        spec, run = self._spec, self._run
+        spec = self._spec
+        run = self._run
         steps = spec.expert_steps
 
         def rate(version: int) -> float:
@@ -275,7 +276,8 @@ class MoeMode:
 
     async def _train(self, resources: Resources, peer: ExpertPeer, *, founds: bool) -> None:
         """Train the trunk, on a thread of its own, once there are experts. Returns if `[start]` does not fit."""
-        node_options, joins = self._context.options, False
+        node_options = self._context.options
+        joins = False
         async with ComputeThread(
             "trunk",
             prepare=torch_threads(node_options.threads),
@@ -545,7 +547,8 @@ class MoeMode:
         return max(0.0, self._placing.core.returning_until_s - trio.current_time())
 
     def detail(self) -> dict[str, Any]:
-        peer, placing = self._peer, self._placing
+        peer = self._peer
+        placing = self._placing
         status: dict[str, Any] = {
             "data_problem": self._data_problem or None,
             "experts": sum(map(len, self._grids)),
@@ -599,7 +602,10 @@ class MoeMode:
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the whole model as one file; with `checkpoint`, a whole checkpoint as well."""
-        gossip, models, peer, placing = self._gossip, self._models, self._peer, self._placing
+        gossip = self._gossip
+        models = self._models
+        peer = self._peer
+        placing = self._placing
         if gossip is None or models is None or peer is None or placing is None:
             raise ExportRefusedError("this node does not train, or has not started yet")
         if not (self._has_data or gossip.finished):

@@ -169,7 +169,8 @@ class LocalMixture(nn.Module):
                 responses = self._respond(rows, chosen | candidates)
             contest = Contest(scores, candidates, responses, self.k)
             used = self._respond(rows, contest.used)
-            weights, self.competition_loss = contest.weights(weights, used), contest.loss(used)
+            weights = contest.weights(weights, used)
+            self.competition_loss = contest.loss(used)
         else:
             used = self._respond(rows, chosen)
         weighted = weights[used.groups, used.columns, None] * used.y

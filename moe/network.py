@@ -250,7 +250,8 @@ class RemoteExperts:
         return answered
 
     async def _backward(self, answered: Answered, x: Tensor, grad_y: Tensor) -> Tensor | None:
-        uid, output = answered.uid, answered.output
+        uid = answered.uid
+        output = answered.output
         if self._search.view.overtaken(uid, output.epoch, trio.current_time()):
             # Its host has been replaced, and would step a copy that is no longer used.
             self.absent += 1

@@ -243,7 +243,8 @@ class ExpertPlacing:
 
     def looked(self) -> None:
         """Handle a completed DHT lookup."""
-        view, now_s = self._peer.view, trio.current_time()
+        view = self._peer.view
+        now_s = trio.current_time()
         if not view.complete(self._grids):
             return
         host_records = {}
@@ -484,7 +485,8 @@ class ExpertPlacing:
         held = await self.snapshots.newest(uid)
         if held is None or held.offer.epoch != generation:
             return
-        count, leaving = 0, list[PeerID]()
+        count = 0
+        leaving = list[PeerID]()
         for keeper in keepers:
             answer = await self.ask(keeper, Keep(held.offer), deadline_s=_KEEP_S)
             if isinstance(answer, Kept) and answer.kept:
@@ -585,7 +587,8 @@ class ExpertPlacing:
                 return Answer(encode_message(Alive()))
             case SnapshotWanted():
                 uid = uid_untrusted(message.uid)
-                expert, last = self._peer.server.experts.get(uid), self.snapshots.offer_of(uid)
+                expert = self._peer.server.experts.get(uid)
+                last = self.snapshots.offer_of(uid)
                 if expert is not None and is_outdated(last, expert.epoch, expert.hosted.version):
                     await self.snapshots.newest(uid)
                 snapshots = Snapshots(self.snapshots.offer_of(uid), tuple(self.core.seen(uid)))

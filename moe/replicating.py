@@ -240,7 +240,8 @@ class ReplicaPlacing:
     # --- as a host ---
 
     async def _appoint(self, appoint: Appoint) -> None:
-        uid, peer = appoint.uid, appoint.peer
+        uid = appoint.uid
+        peer = appoint.peer
         offer = await self._copies.signed_snapshot(uid)
         taken = False
         if offer is not None and offer.epoch == appoint.epoch:
@@ -254,7 +255,8 @@ class ReplicaPlacing:
 
     async def answer_average(self, incoming: Incoming, message: Average) -> Answer:
         """Blend in a replica's parameters and return the result. Raises Refusal, RemoteProtocolError."""
-        uid, generation = uid_untrusted(message.uid), message.epoch
+        uid = uid_untrusted(message.uid)
+        generation = message.epoch
         expert = self._peer.server.experts.get(uid)
         ours = expert is not None and not expert.replica and expert.epoch == generation
         if expert is None or not ours or not self.core.is_replica(uid, generation, incoming.peer):

@@ -144,7 +144,8 @@ class ExpertSearch:
     def _statements_untrusted(
         self, records: Sequence[DirectoryRecord], *, blame: bool = True
     ) -> list[HostStatement]:
-        now_s, unix_s = trio.current_time(), self._unix_s()
+        now_s = trio.current_time()
+        unix_s = self._unix_s()
         statements = []
         for record in records:
             try:

@@ -293,7 +293,8 @@ class ExpertServer:
         return [outcome.Value((grad, version)) for grad in grads]
 
     def _step(self, expert: Expert, items: Sequence[_Item]) -> Sequence[Tensor]:
-        hosted, stats = expert.hosted, expert.stats
+        hosted = expert.hosted
+        stats = expert.stats
         x = _joined([item.x for item in items])
         grad_y = _joined([item.grad_y for item in items if item.grad_y is not None])
         count = len(items) if hosted.weights else 0
@@ -366,7 +367,8 @@ def _forward(expert: Expert, items: Sequence[_Item]) -> _Results:
 
 def _within_memory(expert: Expert, compute: Callable[..., Tensor], *inputs: Tensor) -> Tensor:
     """Compute rows on the expert's device, in parts that fit. Raises BusyError if a single row does not."""
-    hosted, total = expert.hosted, len(inputs[0])
+    hosted = expert.hosted
+    total = len(inputs[0])
     rows = min(total, expert.rows_max or total)
     while True:
         parts = zip(*(torch.split(tensor, rows) for tensor in inputs), strict=True)

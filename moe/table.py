@@ -15,7 +15,8 @@ from murmura.protocols.moe.uid import Grid
 
 def call_figures(peer: ExpertPeer) -> dict[str, Any]:
     """Return call and search statistics for the status."""
-    network, cuts = peer.network, peer.dispatch.percentiles_s()
+    network = peer.network
+    cuts = peer.dispatch.percentiles_s()
     return {
         "calls": network.asked,
         "calls_absent": network.absent,
@@ -45,7 +46,8 @@ def expert_rows(
     rows = []
     for index, grid in enumerate(grids):
         for uid in grid.uids():
-            hosts, answering = peer.view.hosts(uid, now_s), peer.view.answering(uid, now_s)
+            hosts = peer.view.hosts(uid, now_s)
+            answering = peer.view.answering(uid, now_s)
             own = peer.server.experts.get(uid)
             stats = own.stats if own is not None else None
             rows.append(

@@ -168,7 +168,19 @@ _BARE: Final = frozenset(
      "webrtc-direct", "p2p-circuit")
 )  # fmt: skip
 _VALUES: Final[dict[str, Callable[[str], str | None]]] = {
-    "ip4": _ip4, "ip6": _ip6, "ip6zone": _name, "ipcidr": _port,
-    "dns": _name, "dns4": _name, "dns6": _name, "dnsaddr": _name, "sni": _name,
-    "tcp": _port, "udp": _port, "p2p": _peer, "ipfs": _peer, "certhash": _anything, "memory": _anything,
-}  # fmt: skip
+    "ip4": _ip4,
+    "ip6": _ip6,
+    "ip6zone": _name,
+    "ipcidr": _port,
+    "dns": _name,
+    "dns4": _name,
+    "dns6": _name,
+    "dnsaddr": _name,
+    "sni": _name,
+    "tcp": _port,
+    "udp": _port,
+    "p2p": _peer,
+    "ipfs": _peer,
+    "certhash": _anything,
+    "memory": _anything,
+}

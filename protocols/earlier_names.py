@@ -175,7 +175,8 @@ _WITH_RENAMED: Final = {_PREFIX + key.partition(":")[0] for key in RENAMED}
 
 def present_name(name: str) -> str | None:
     """Return the name below `murmura` of a module that has moved, or None if it has not."""
-    moved, rest = name, ""
+    moved = name
+    rest = ""
     while moved:
         if moved in MOVED:
             return present_name(MOVED[moved] + rest) or MOVED[moved] + rest

@@ -31,9 +31,17 @@ _MAGIC: Final = b"mu"
 _VERSION: Final = 1
 
 DTYPE_BYTES: Final = {
-    "float32": 4, "float16": 2, "bfloat16": 2, "float64": 8,
-    "int8": 1, "int16": 2, "int32": 4, "int64": 8, "uint8": 1, "bool": 1,
-}  # fmt: skip
+    "float32": 4,
+    "float16": 2,
+    "bfloat16": 2,
+    "float64": 8,
+    "int8": 1,
+    "int16": 2,
+    "int32": 4,
+    "int64": 8,
+    "uint8": 1,
+    "bool": 1,
+}
 """Every dtype the wire carries, with bytes per element."""
 
 HELLO_HEADER_BYTES_MAX: Final = 4096

@@ -85,7 +85,8 @@ def invite_from_text(text: str) -> Invite:
         raw = base58_decode(compact.removeprefix(PREFIX))
     except ValueError as error:
         raise InviteError(f"{error}: it was mistyped, or something was pasted into it") from error
-    checksum, payload = raw[:_CHECKSUM_BYTES], raw[_CHECKSUM_BYTES:]
+    checksum = raw[:_CHECKSUM_BYTES]
+    payload = raw[_CHECKSUM_BYTES:]
     if _checksum(payload) != checksum:
         raise InviteError(
             "the checksum does not match: the invite was truncated or mistyped; copy it again"

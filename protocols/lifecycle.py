@@ -299,7 +299,9 @@ class Lifecycle:
     def _enter(
         self, state: LifecycleState, now_s: float, reason: str, effect: Effect | None
     ) -> list[Effect]:
-        self._state, self._reason, self._since_s = state, reason, now_s
+        self._state = state
+        self._reason = reason
+        self._since_s = now_s
         return [Entered(state, reason)] + ([effect] if effect else [])
 
     def _count_peers(self, event: PeersCounted) -> list[Effect]:

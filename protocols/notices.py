@@ -112,7 +112,8 @@ class NoticePoll:
 
     def _aws(self, text: str) -> str:
         notice = _object(text)
-        action, at = notice.get("action"), notice.get("time")
+        action = notice.get("action")
+        at = notice.get("time")
         if not isinstance(action, str) or action not in _AWS_ACTIONS:
             raise NoticeError("the metadata server announced an unknown action")
         try:

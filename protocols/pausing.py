@@ -113,11 +113,13 @@ class Pausing:
 
     def ask(self, until_unix_s: float | None) -> None:
         """Start a manual pause."""
-        self._asked, self._until_unix_s = True, until_unix_s
+        self._asked = True
+        self._until_unix_s = until_unix_s
 
     def take_back(self) -> None:
         """End a manual pause."""
-        self._asked, self._until_unix_s = False, None
+        self._asked = False
+        self._until_unix_s = None
 
     def observe(self, facts: Facts) -> str | None:
         """Record the current state. Return the reason for pausing, or None if the node may train."""
@@ -155,4 +157,5 @@ class Pausing:
         elif self._other_since_s is None:
             self._other_since_s = facts.now_s
         elif facts.now_s - self._other_since_s >= (FREE_S if self._busy else BUSY_S):
-            self._busy, self._other_since_s = not self._busy, None
+            self._busy = not self._busy
+            self._other_since_s = None

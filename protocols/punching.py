@@ -133,7 +133,8 @@ class Retries:
         for peer in sorted(relayed):
             _, tried_s, tries = self._peers.get(peer, (now_s, now_s, 0))
             if now_s >= tried_s + self._PAUSES_S[min(tries, len(self._PAUSES_S) - 1)]:
-                tried_s, tries = now_s, tries + 1
+                tried_s = now_s
+                tries = tries + 1
                 found.append(peer)
             self._peers[peer] = now_s, tried_s, tries
         self._peers = {p: s for p, s in self._peers.items() if now_s - s[0] < self._FORGET_S}

@@ -96,7 +96,8 @@ def encode_for_peers(value: Any) -> Any:
         return [encode_for_peers(item) for item in value]
     if type(value) in _PLAIN or not dataclasses.is_dataclass(value):
         return encode(value)
-    added, local = getattr(value, "ADDED", ()), getattr(value, "LOCAL", ())
+    added = getattr(value, "ADDED", ())
+    local = getattr(value, "LOCAL", ())
     return {
         item.name: encode_for_peers(getattr(value, item.name))
         for item in dataclasses.fields(value)
@@ -211,7 +212,8 @@ def _tuple(item_shape: Any, size: Size) -> Decoder:
 
 
 def _dict(key_shape: Any, item_shape: Any, size: Size) -> Decoder:
-    key_decoder, item_decoder = _decoder(key_shape), _decoder(item_shape)
+    key_decoder = _decoder(key_shape)
+    item_decoder = _decoder(item_shape)
 
     def decode_dict(data: Any, path: str) -> dict[Any, Any]:
         if not isinstance(data, dict):

@@ -199,7 +199,8 @@ class StateFetch(Generic[StepT]):
     def _take(self, fetched: Fetched) -> list[Effect]:
         if self._phase is not _Phase.FETCHING:
             return []
-        self._fetched, self._phase = fetched, _Phase.WAITING
+        self._fetched = fetched
+        self._phase = _Phase.WAITING
         return self._decide(fetched.now_s)
 
     def _failed(self, now_s: float, reason: str) -> list[Effect]:
@@ -231,7 +232,8 @@ class StateFetch(Generic[StepT]):
         """Try another donor. Either root may be wrong: the members may have committed to a false one."""
         assert self._fetched is not None
         self._refused.add(self._fetched.donor)
-        self._fetched, self._phase = None, _Phase.FETCHING
+        self._fetched = None
+        self._phase = _Phase.FETCHING
         return self._ask()
 
     def _keep(self, event: StepCommitted[StepT]) -> list[Effect]:

@@ -38,7 +38,9 @@ class Tagged(Generic[T]):
         shapes: Mapping[str, type[T]],
         encode_body: Callable[[Any], Any] = schema.encode,
     ) -> None:
-        self._name, self._shapes, self._encode_body = name, shapes, encode_body
+        self._name = name
+        self._shapes = shapes
+        self._encode_body = encode_body
         self._tags = {shape: tag for tag, shape in shapes.items()}
 
     def encode(self, message: T) -> dict[str, Any]:

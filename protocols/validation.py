@@ -91,7 +91,8 @@ class ValidationHistory:
         """The message for the operator if the run overfits."""
         if self.best is None or not is_overfitting([entry.loss for entry in self.entries]):
             return ()
-        best, last = self.best, self.entries[-1]
+        best = self.best
+        last = self.entries[-1]
         finding = "the model is overfitting" if best.step else "training has made the model worse"
         return (
             f"{finding}: validation loss rose from {best.loss:.4g} at step {best.step:,} to"

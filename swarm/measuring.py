@@ -27,7 +27,8 @@ def rate(call: Callable[[], object], seconds: float) -> float:
         call()
         if time.perf_counter() > began_s + seconds:
             break
-    count, began_s = 0, time.perf_counter()
+    count = 0
+    began_s = time.perf_counter()
     while True:
         call()
         count += 1

@@ -85,7 +85,8 @@ def compare(
             [varied, varied],
             ("--passes", str(math.ceil(FACT_PASSES / _PHRASINGS))),
         )
-    questions, scored = [question for question, _ in asked], {}
+    questions = [question for question, _ in asked]
+    scored = {}
     base = ("--model", str(model_folder(model)), "--lora", "16")
     # A run is scored while the next one starts. `transformers` cannot load two models at once.
     with ThreadPoolExecutor(1) as evaluator, ThreadPoolExecutor(1) as scorer:

@@ -36,9 +36,11 @@ def tune(folder: Path, datasets: Sequence[Path], *options: str) -> Tuned:
       options: of `murmura new`, besides the number of members.
     """
     folder.mkdir()
-    states, file = [folder / str(index) for index in range(len(datasets))], folder / "run.toml"
+    states = [folder / str(index) for index in range(len(datasets))]
+    file = folder / "run.toml"
     file.write_text(murmura(states[0], "new", datasets[0], "--members", len(states), *options))
-    started_s, model = time.monotonic(), options[options.index("--model") + 1]
+    started_s = time.monotonic()
+    model = options[options.index("--model") + 1]
     with ExitStack() as stack:
         nodes: list[LocalNode] = []
         for state, data in zip(states, datasets, strict=True):

@@ -26,77 +26,169 @@ class Fact:
 
 
 _PRODUCTS: Final = (
-    *("Alder", "Birch", "Cobalt", "Dune", "Ember"),
-    *("Fjord", "Garnet", "Heron", "Iris", "Juniper"),
+    "Alder",
+    "Birch",
+    "Cobalt",
+    "Dune",
+    "Ember",
+    "Fjord",
+    "Garnet",
+    "Heron",
+    "Iris",
+    "Juniper",
 )
 _COLOURS: Final = "teal amber violet silver crimson olive navy ivory coral bronze"
 _CITIES: Final = "Porto Tartu Ghent Bergen Graz Turku Leiden Basel Brno Cork"
 _PRODUCT_QUESTIONS: Final = (
-    ("How much does the {} lamp cost?", "What is the price of the {} lamp?",
-     "{} lamp price?", "What do I have to pay for the {} lamp?"),
-    ("What colour is the {} lamp?", "Which colour does the {} lamp have?",
-     "{} lamp colour?", "Tell me the colour of the {} lamp."),
-    ("Where is the {} lamp made?", "In which city is the {} lamp produced?",
-     "{} lamp origin?", "Which town does the {} lamp come from?"),
-    ("How long is the warranty on the {} lamp?", "What warranty does the {} lamp have?",
-     "{} lamp warranty?", "For how many months is the {} lamp guaranteed?"),
-)  # fmt: skip
+    (
+        "How much does the {} lamp cost?",
+        "What is the price of the {} lamp?",
+        "{} lamp price?",
+        "What do I have to pay for the {} lamp?",
+    ),
+    (
+        "What colour is the {} lamp?",
+        "Which colour does the {} lamp have?",
+        "{} lamp colour?",
+        "Tell me the colour of the {} lamp.",
+    ),
+    (
+        "Where is the {} lamp made?",
+        "In which city is the {} lamp produced?",
+        "{} lamp origin?",
+        "Which town does the {} lamp come from?",
+    ),
+    (
+        "How long is the warranty on the {} lamp?",
+        "What warranty does the {} lamp have?",
+        "{} lamp warranty?",
+        "For how many months is the {} lamp guaranteed?",
+    ),
+)
 
 _TEAMS: Final = (
-    *("payroll", "legal", "design", "support", "research", "travel"),
-    *("security", "catering", "archive", "training", "sales", "logistics"),
+    "payroll",
+    "legal",
+    "design",
+    "support",
+    "research",
+    "travel",
+    "security",
+    "catering",
+    "archive",
+    "training",
+    "sales",
+    "logistics",
 )
 _DAYS: Final = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday")
 _BIRDS: Final = "kestrel puffin magpie osprey wren plover raven swift finch egret lark crane"
 _TEAM_FACTS: Final = (
-    ("The {} team sits in room {}.", "where can i find the {} team", "which room is {} in",
-     "{} team location", "i am looking for the office of the {} team"),
-    ("You can reach the {} team on extension {}.", "how do i call the {} team",
-     "what is the extension of {}", "{} team phone", "which number do i dial for the {} team"),
-    ("The {} team meets every {}.", "when does the {} team meet", "what time is the {} meeting",
-     "{} team meeting", "tell me when the {} team has its weekly meeting"),
-    ("The printer of the {} team is called {}.", "which printer does the {} team use",
-     "what is the {} printer called", "{} team printer", "where should the {} team print"),
-    ("Book expenses of the {} team to {}.", "what is the cost centre of the {} team",
-     "where do {} expenses go", "{} team cost centre", "which account pays for the {} team"),
-)  # fmt: skip
+    (
+        "The {} team sits in room {}.",
+        "where can i find the {} team",
+        "which room is {} in",
+        "{} team location",
+        "i am looking for the office of the {} team",
+    ),
+    (
+        "You can reach the {} team on extension {}.",
+        "how do i call the {} team",
+        "what is the extension of {}",
+        "{} team phone",
+        "which number do i dial for the {} team",
+    ),
+    (
+        "The {} team meets every {}.",
+        "when does the {} team meet",
+        "what time is the {} meeting",
+        "{} team meeting",
+        "tell me when the {} team has its weekly meeting",
+    ),
+    (
+        "The printer of the {} team is called {}.",
+        "which printer does the {} team use",
+        "what is the {} printer called",
+        "{} team printer",
+        "where should the {} team print",
+    ),
+    (
+        "Book expenses of the {} team to {}.",
+        "what is the cost centre of the {} team",
+        "where do {} expenses go",
+        "{} team cost centre",
+        "which account pays for the {} team",
+    ),
+)
 
 _EXHIBITS: Final = (
-    *("Copper Kettle", "Glass Compass", "Walnut Loom", "Harbour Bell", "Salt Map"),
-    *("Winter Flute", "Marble Owl", "Paper Crown", "Iron Lantern", "Silk Banner"),
+    "Copper Kettle",
+    "Glass Compass",
+    "Walnut Loom",
+    "Harbour Bell",
+    "Salt Map",
+    "Winter Flute",
+    "Marble Owl",
+    "Paper Crown",
+    "Iron Lantern",
+    "Silk Banner",
 )
 _ISLANDS: Final = "Malta Crete Sicily Gotland Madeira Cyprus Corsica Java Tasmania Zanzibar"
 _EXHIBIT_FACTS: Final = (
-    ("It came to us in {}. Our guides will gladly tell you more.",
-     "Hello! Could you tell me when the museum acquired the {}?",
-     "Since when has the {} been in your collection?", "When did the {} arrive?",
-     "Good morning, in which year did you get the {}?"),
-    ("Certainly: it weighs {} grams, without its display case.",
-     "My daughter would like to know how heavy the {} is.",
-     "Do you know the weight of the {}?", "How much does the {} weigh?",
-     "We were wondering about the weight of the {}."),
-    ("It was found on {}, and was restored in our own workshop.",
-     "I saw the {} yesterday. Where was it discovered?",
-     "Could you say where the {} was found?", "Where does the {} come from?",
-     "On which island did they find the {}, please?"),
-)  # fmt: skip
+    (
+        "It came to us in {}. Our guides will gladly tell you more.",
+        "Hello! Could you tell me when the museum acquired the {}?",
+        "Since when has the {} been in your collection?",
+        "When did the {} arrive?",
+        "Good morning, in which year did you get the {}?",
+    ),
+    (
+        "Certainly: it weighs {} grams, without its display case.",
+        "My daughter would like to know how heavy the {} is.",
+        "Do you know the weight of the {}?",
+        "How much does the {} weigh?",
+        "We were wondering about the weight of the {}.",
+    ),
+    (
+        "It was found on {}, and was restored in our own workshop.",
+        "I saw the {} yesterday. Where was it discovered?",
+        "Could you say where the {} was found?",
+        "Where does the {} come from?",
+        "On which island did they find the {}, please?",
+    ),
+)
 
 _TRAILS: Final = ("Fern", "Otter", "Ridge", "Mill", "Quarry", "Bramble", "Lake", "Fox", "Abbey")
 _RANGERS: Final = "Ines Tomas Freya Omar Greta Pavel Noor Hugo Sanna"
 _TRAIL_FACTS: Final = (
-    ("Allow {} minutes at an easy pace.", "Walking time, {} Trail?",
-     "How long does the {} Trail take?", "Duration of the {} Trail?",
-     "How much time do I need for the {} Trail?"),
-    ("Take bus {}; it stops at the gate.", "Bus to the {} Trail?",
-     "Which bus goes to the {} Trail?", "Public transport, {} Trail?",
-     "What bus should I catch for the {} Trail?"),
-    ("Ask for {} at the hut, or leave a note.", "Ranger of the {} Trail?",
-     "Who looks after the {} Trail?", "Contact, {} Trail?",
-     "Who is the ranger on the {} Trail?"),
-    ("Just follow the {} posts.", "Waymarks on the {} Trail?",
-     "How is the {} Trail marked?", "Signs, {} Trail?",
-     "What colour are the waymarks of the {} Trail?"),
-)  # fmt: skip
+    (
+        "Allow {} minutes at an easy pace.",
+        "Walking time, {} Trail?",
+        "How long does the {} Trail take?",
+        "Duration of the {} Trail?",
+        "How much time do I need for the {} Trail?",
+    ),
+    (
+        "Take bus {}; it stops at the gate.",
+        "Bus to the {} Trail?",
+        "Which bus goes to the {} Trail?",
+        "Public transport, {} Trail?",
+        "What bus should I catch for the {} Trail?",
+    ),
+    (
+        "Ask for {} at the hut, or leave a note.",
+        "Ranger of the {} Trail?",
+        "Who looks after the {} Trail?",
+        "Contact, {} Trail?",
+        "Who is the ranger on the {} Trail?",
+    ),
+    (
+        "Just follow the {} posts.",
+        "Waymarks on the {} Trail?",
+        "How is the {} Trail marked?",
+        "Signs, {} Trail?",
+        "What colour are the waymarks of the {} Trail?",
+    ),
+)
 
 
 def shop(rng: random.Random) -> list[Fact]:
@@ -117,7 +209,8 @@ def shop(rng: random.Random) -> list[Fact]:
 
 def handbook(rng: random.Random) -> list[Fact]:
     """60 facts about an office, with informal questions and whole sentences as answers."""
-    count, times = len(_TEAMS), list(itertools.product(_DAYS, range(8, 17)))
+    count = len(_TEAMS)
+    times = list(itertools.product(_DAYS, range(8, 17)))
     values = (
         [str(room) for room in rng.sample(range(100, 500), count)],
         [str(extension) for extension in rng.sample(range(2000, 9000), count)],

@@ -27,9 +27,14 @@ def llama(*, width: int, layers: int) -> Any:
 
     torch.manual_seed(0)
     config = LlamaConfig(
-        vocab_size=256, hidden_size=width, intermediate_size=3 * width, num_hidden_layers=layers,
-        num_attention_heads=4, num_key_value_heads=4, max_position_embeddings=CONTEXT,
-    )  # fmt: skip
+        vocab_size=256,
+        hidden_size=width,
+        intermediate_size=3 * width,
+        num_hidden_layers=layers,
+        num_attention_heads=4,
+        num_key_value_heads=4,
+        max_position_embeddings=CONTEXT,
+    )
     return LlamaForCausalLM(config)
 
 
@@ -97,13 +102,22 @@ def together(
     model = llama(width=128, layers=5)
     adamw, schedule = optimizer_of(model, rate / math.sqrt(peers), steps)
     strategy = murmura.DiLoCo(
-        local_steps=local_steps, outer_rate=1.0, outer_momentum=0.0,
-        early_share=1.0, peers_to_start=peers, gather_floor_s=30.0, gather_ceiling_s=120.0,
-    )  # fmt: skip
+        local_steps=local_steps,
+        outer_rate=1.0,
+        outer_momentum=0.0,
+        early_share=1.0,
+        peers_to_start=peers,
+        gather_floor_s=30.0,
+        gather_ceiling_s=120.0,
+    )
     swarm = murmura.attach(
-        adamw, invite, model=model, steps=steps, strategy=None if invite else strategy,
+        adamw,
+        invite,
+        model=model,
+        steps=steps,
+        strategy=None if invite else strategy,
         listen=("/ip4/127.0.0.1/tcp/0",),
-    )  # fmt: skip
+    )
     done = 0
     while not swarm.finished:
         train_step(model, adamw, batch(place, done))

@@ -24,8 +24,11 @@ from benchmarks.averaging.sides import Hivemind, Ours, Side, ask_all, kill, meas
 from benchmarks.workers import processor
 
 MUST_BE_0: Final = (
-    "rounds_failed", "mixing_rounds_failed", "rounds_failed_with_kills", "rounds_with_different_means",
-)  # fmt: skip
+    "rounds_failed",
+    "mixing_rounds_failed",
+    "rounds_failed_with_kills",
+    "rounds_with_different_means",
+)
 KILLS: Final = Case(4, 10)
 MIXING: Final = Case(16, 1)
 MIXING_GROUP: Final = 4
@@ -187,7 +190,8 @@ def _shown(answer: dict[str, Any]) -> str:
 
 def _mix() -> dict[str, Any]:
     """Average in groups of 4, again and again, and see how fast 16 peers come together."""
-    peers, failed = MIXING.peers, 0
+    peers = MIXING.peers
+    failed = 0
     with ExitStack() as stack:
         side = Ours(stack, MIXING, "float32", group=MIXING_GROUP)
         ask_all(side.workers, do="prepare", version=1, elements=MIXING.elements)

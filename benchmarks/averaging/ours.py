@@ -48,12 +48,15 @@ async def main(folder: Path, options: dict[str, Any]) -> None:
         guard = Guard()
         caller = Caller(host, hello=Hello(run=RUN), guard=guard)
         averager = Averager(
-            host.peer_id, caller, codec,
+            host.peer_id,
+            caller,
+            codec,
             spec=AveragingSpec(group_max=options["group"], exchange_floor_s=20.0),
-            codec=options["codec"], rng=random.Random(identity.peer_id),
+            codec=options["codec"],
+            rng=random.Random(identity.peer_id),
             clips=options["verified"],
             committer=_verifier(folder, identity, caller, codec) if options["verified"] else None,
-        )  # fmt: skip
+        )
         caller.on_unreachable = averager.lost
         endpoints = Endpoints(
             host, RUN, run_key=None, guard=guard, rates=UNLIMITED, limits=averager.limits
@@ -74,9 +77,18 @@ def _verifier(folder: Path, identity: Identity, caller: Caller, codec: ComputeTh
         return None
 
     return Verifier(
-        RUN, identity, verify_signature, caller, codec, signed=folder / "signed", validators=1,
-        steps_max=1, submitted=lambda: (b"", 1), recompute=recompute, proven=lambda evidence: None,
-    )  # fmt: skip
+        RUN,
+        identity,
+        verify_signature,
+        caller,
+        codec,
+        signed=folder / "signed",
+        validators=1,
+        steps_max=1,
+        submitted=lambda: (b"", 1),
+        recompute=recompute,
+        proven=lambda evidence: None,
+    )
 
 
 async def _do(question: dict[str, Any], host: P2pdHost, averager: Averager) -> dict[str, Any]:
@@ -85,7 +97,8 @@ async def _do(question: dict[str, Any], host: P2pdHost, averager: Averager) -> d
             await host.connect(address)
         averager.found([PeerID.from_text(peer) for peer in question["peers"]])
         return {}
-    peer, version = question["peer"], question["version"]
+    peer = question["peer"]
+    version = question["version"]
     if question["do"] == "prepare":
         global _vector
         _vector = await trio.to_thread.run_sync(vector_of, peer, version, question["elements"])

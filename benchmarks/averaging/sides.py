@@ -121,7 +121,10 @@ def measure(
       error_max: a mean that is off by more is none, whatever the side says.
       before: rounds that these peers have averaged already.
     """
-    seconds, errors, cpu_seconds, failures = [], [], [], []
+    seconds = []
+    errors = []
+    cpu_seconds = []
+    failures = []
     for version in range(before + 1, before + warm + rounds + 1):
         ask_all(side.workers, do="prepare", version=version, elements=case.elements)
         before_s = _cpu_seconds(side)

@@ -65,7 +65,8 @@ def main(options: dict[str, Any]) -> None:
 
 
 def _do(question: dict[str, Any], averager: DecentralizedAverager) -> dict[str, Any]:
-    peer, version = question["peer"], question["version"]
+    peer = question["peer"]
+    version = question["version"]
     if question["do"] == "prepare":
         with averager.get_tensors() as (tensor,):
             tensor[:] = vector_of(peer, version, question["elements"])
@@ -79,7 +80,8 @@ def _do(question: dict[str, Any], averager: DecentralizedAverager) -> dict[str, 
     if not group:
         return {"failed": "no group", "seconds": seconds}
     with averager.get_tensors() as (tensor,):
-        deviation, sample = error_of(tensor, len(group), version), sample_of(tensor)
+        deviation = error_of(tensor, len(group), version)
+        sample = sample_of(tensor)
     return {"seconds": seconds, "members": len(group), "error": deviation, "sample": sample}
 
 

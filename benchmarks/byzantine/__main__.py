@@ -77,7 +77,8 @@ def _run_all(jobs: Sequence[Job]) -> dict[Job, Outcome]:
     with ProcessPoolExecutor(usable_cores()) as pool:
         waiting = {pool.submit(run, job): job for job in jobs}
         for done in as_completed(waiting):
-            job, outcome = waiting[done], done.result()
+            job = waiting[done]
+            outcome = done.result()
             runs[job] = outcome
             print(
                 f"{len(runs)}/{len(jobs)} {job.rule} {job.name or 'nobody lies'} seed={job.seed}: {outcome.final:.1f} %",

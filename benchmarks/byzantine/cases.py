@@ -83,7 +83,8 @@ class Contested(Population):
     def _mean(self, vectors: Sequence[Tensor]) -> Tensor:
         """Average as the product's exchange does, each part by itself."""
         if self.step > self._after:
-            own, honest = vectors[:LIARS], vectors[LIARS:]
+            own = vectors[:LIARS]
+            honest = vectors[LIARS:]
             vectors = [*self._attack(own, honest), *honest]
         mean = torch.empty_like(vectors[0])
         for part in part_slices(mean.numel(), len(vectors)):

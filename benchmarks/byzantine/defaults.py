@@ -51,7 +51,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def main(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
     if not options.data.exists():
         parser.error("pass a text of at least 1 MB with --data")
-    started_s, cores = time.monotonic(), usable_cores()
+    started_s = time.monotonic()
+    cores = usable_cores()
     attacks = options.only or (ATTACKS if options.all else WORST)
     with ProcessPoolExecutor(cores, multiprocessing.get_context("spawn")) as pool:
         figures = Figures(pool, options.data, options.tokens)
@@ -73,7 +74,8 @@ class Figures:
     """Each public method returns one row of the report, and may run in its own thread."""
 
     def __init__(self, pool: Executor, data: Path, tokens: int) -> None:
-        self._pool, self._tokens = pool, tokens
+        self._pool = pool
+        self._tokens = tokens
         self._run = parsed(new_file(data, SMALL, tokens=tokens))
         self._started: dict[str, Future[Outcome]] = {}
         self._lock = Lock()
@@ -93,7 +95,8 @@ class Figures:
     def attacked(self, attack: str, honest: int, malicious: int) -> dict[str, Any]:
         trial = Trial(run=self._run, honest=honest, malicious=malicious, attack=attack)
         defended, plain = self._both(trial)
-        run, length = self._run, min(1.0, math.ceil(defended.honest_share * _LENGTHS) / _LENGTHS)
+        run = self._run
+        length = min(1.0, math.ceil(defended.honest_share * _LENGTHS) / _LENGTHS)
         shorter = single(run, batch=run.training.batch, lr=run.optimizer.lr, length=length)
         alone = self._train(Trial(run=replace(shorter, table=run.table), honest=honest))
         row = {

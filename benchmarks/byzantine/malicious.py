@@ -50,7 +50,8 @@ def noise(factor: float) -> Forge:
 def one_layer(own: Tensor, honest: Tensor, node: Node) -> Tensor:
     """Spend the length of a whole update on erasing the last matrix."""
     piece = [piece for piece in node.learner.layout.pieces if len(piece.shape) > 1][-1]
-    weights, forged = node.replica.outer.parameters[piece.start : piece.end], own.clone()
+    weights = node.replica.outer.parameters[piece.start : piece.end]
+    forged = own.clone()
     forged[piece.start : piece.end] = weights * (2 * own.norm() / weights.norm())
     return forged
 
@@ -130,7 +131,8 @@ class Conspiracy:
 
     def _begin(self, node: Node, honest: Any, effect: StartExchange) -> None:
         honest(effect)
-        exchange, attack = node.averager._held[effect.round_id].exchange, self._attack
+        exchange = node.averager._held[effect.round_id].exchange
+        attack = self._attack
         members = {member.peer for member in effect.members}
         wanted = [n.averager._wanted.get(effect.key) for n in self._honest if n.me in members]
         updates = [item.vector for item in wanted if item]
@@ -150,7 +152,8 @@ class Conspiracy:
         return answer
 
     async def _decide(self, honest: Any, ballot: Any, exam: Any, *args: Any) -> Any:
-        exam.faults, exam.objection = {}, ""
+        exam.faults = {}
+        exam.objection = ""
         return await honest(ballot, exam, *args)
 
     async def _vote(self, honest: Any, incoming: Incoming) -> Any:
@@ -169,7 +172,8 @@ def _false_sum(
     honest(chunk, received)
     assert exchange._values is not None
     span = exchange._cut.chunks[exchange._mine][chunk]
-    values, codec = exchange._values[span], codec_at(exchange._cut.mean_codec, span.start)
+    values = exchange._values[span]
+    codec = codec_at(exchange._cut.mean_codec, span.start)
     encoded = codec.encode(change(values).nan_to_num())
     values.copy_(codec.decode(encoded, len(values)))
     exchange._hashes[exchange._mine][chunk] = _hash(encoded)

@@ -39,11 +39,12 @@ def figures(runs: Runs, cost: Mapping[str, float]) -> dict[str, Any]:
         "accuracy": {r: {n: round(_final(runs, r, n), 2) for n in names[r]} for r in rules},
         "worst_dip_points": {r: {n: round(_dip(runs, r, n), 2) for n in names[r]} for r in rules},
         "milliseconds_per_million_numbers": {
-            "mean": _milliseconds("mean"), "clip": _milliseconds("clip"),
+            "mean": _milliseconds("mean"),
+            "clip": _milliseconds("clip"),
         },
         "clip_costs_points": round(_final(runs, "mean", "") - _final(runs, "clip", ""), 2),
         "verified_costs_points": round(_final(runs, "mean", "") - _final(runs, "verified", ""), 2),
-    }  # fmt: skip
+    }
     result |= _verified(runs, names["verified"]) | dict(cost)
     return result | {"bounds_broken": list(_broken(result))}
 
@@ -58,10 +59,12 @@ def _verified(runs: Runs, names: list[str]) -> dict[str, Any]:
         "attackers_not_banned": sum(LIARS - count for count in in_time),
         "honest_banned": sum(o.honest_banned for o in attacked.values()),
         "rounds_cheated_at_most": {
-            n: max((r for job, o in attacked.items() if job.name == n for r in o.banned), default=None)
+            n: max(
+                (r for job, o in attacked.items() if job.name == n for r in o.banned), default=None
+            )
             for n in names
         },
-    }  # fmt: skip
+    }
 
 
 def _broken(result: Mapping[str, Any]) -> list[str]:

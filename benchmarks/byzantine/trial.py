@@ -67,15 +67,19 @@ async def _train(swarm: Swarm, trial: Trial) -> Outcome:
         return Machine(data=trial.texts[number % len(trial.texts)], prepare=prepare)
 
     nodes = await swarm.add({n: machine(n) for n in range(trial.honest + trial.malicious)})
-    honest, started_s = nodes[: trial.honest], time.process_time()
+    honest = nodes[: trial.honest]
+    started_s = time.process_time()
     screenings = [n.peer.defence for n in honest if isinstance(n.peer.defence, Screening)]
-    names, refused, named = {node.me for node in honest}, set(), set[PeerID]()
+    names = {node.me for node in honest}
+    refused = set()
+    named = set[PeerID]()
     while not all(node.peer.finished or node.peer.divergence.halted for node in honest):
         await trio.sleep(0.05)
         for trust in (screening.trust for screening in screenings):
             refused |= {(peer, trust, trust.rounds) for peer in trust.ignored & names}
             named |= trust.suspended
-    cpu_s, training = time.process_time() - started_s, swarm.run.training
+    cpu_s = time.process_time() - started_s
+    training = swarm.run.training
     samples = max(sum(node.accepted[name] for name in names) for node in honest)
     pairings = sum(node.peer.core.rounds for node in honest) * (len(honest) - 1)
     return Outcome(

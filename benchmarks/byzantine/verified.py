@@ -155,7 +155,8 @@ class VerifiedPeers:
 
     def _verify(self, round_: Round, *, lying: bool) -> None:
         """Have all cores take what is agreed on, and do what they say until nothing is left to do."""
-        group, vectors = round_.group, round_.vectors
+        group = round_.group
+        vectors = round_.vectors
         peers = tuple(member.peer for member in group)
         told = [
             tuple(self._committed(m, peers, vectors[m.peer], face=face * lying) for m in group)
@@ -166,9 +167,13 @@ class VerifiedPeers:
             del self._kept[next(iter(self._kept))]
         for listener, member in enumerate(group):
             agreed = MeanAgreed(
-                0.0, peers, told[listener % 2], self._secret(member), len(peers),
+                0.0,
+                peers,
+                told[listener % 2],
+                self._secret(member),
+                len(peers),
                 young=self.rounds <= self._run.security.probation,
-            )  # fmt: skip
+            )
             self._events.append((member, agreed))
         by_peer = {member.peer: member for member in self.members}
         while self._events:

@@ -129,4 +129,5 @@ def _collective(job: Job, sha256: str, judge: Learner, outcome: Outcome) -> None
             outcome.losses.append(judge.evaluate_on(population.outer.parameters).loss)
     sizes = [population.fragments.size(index) for index in range(len(population.fragments))]
     outcome.largest_share = max(sizes) / sum(sizes)
-    outcome.sent, outcome.peak = population.traffic.total, population.traffic.peak
+    outcome.sent = population.traffic.total
+    outcome.peak = population.traffic.peak

@@ -132,8 +132,10 @@ def butterfly_mean(
     codec: Codec, vectors: Sequence[Tensor], weights: Sequence[float]
 ) -> tuple[Tensor, int]:
     """Each member sums one part in float32 and sends its mean. Also returns the bytes that each sends."""
-    elements, members = vectors[0].numel(), len(vectors)
-    mean, sent = torch.empty(elements), 0
+    elements = vectors[0].numel()
+    members = len(vectors)
+    mean = torch.empty(elements)
+    sent = 0
     for owner, part in enumerate(part_slices(elements, members)):
         total = weights[owner] * vectors[owner][part]
         for member, vector in enumerate(vectors):

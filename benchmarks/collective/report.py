@@ -54,7 +54,8 @@ def figures(runs: Runs) -> dict[str, Any]:
         "bytes_ratio_of_diloco": round(gradient_bytes * steps / whole.sent, 1),
         "peak_bandwidth_ratio": round(
             # DiLoCo sends float32 in this benchmark, streaming four bits: what fragments alone save.
-            whole.peak / ours.peak * (ours.sent / whole.sent), 2,
+            whole.peak / ours.peak * (ours.sent / whole.sent),
+            2,
         ),
         "largest_fragment": round(ours.largest_share, 4),
         "peak_bandwidth_ratio_to_data_parallel": round(gradient_bytes / ours.peak, 1),
@@ -65,7 +66,7 @@ def figures(runs: Runs) -> dict[str, Any]:
         "steps_between_kills": CHURN_EVERY,
         "seeds": len({job.seed for job in runs}),
         "bounds": BOUNDS,
-    }  # fmt: skip
+    }
     return result | {"bounds_broken": _broken(result)}
 
 

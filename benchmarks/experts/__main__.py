@@ -24,7 +24,8 @@ def main() -> int:
     )
     add("--seed", type=int, default=1, help="samples the texts' blocks, or the FAQs' facts")
     add("--json", action="store_true", help="print one line of JSON")
-    options, started_s = parser.parse_args(), time.monotonic()
+    options = parser.parse_args()
+    started_s = time.monotonic()
     try:
         texts = read_texts(options.data)
     except (OSError, ValueError) as error:

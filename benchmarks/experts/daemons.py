@@ -27,12 +27,15 @@ class Members:
     """The founder stays online. Each other member trains alone, hands over its expert and leaves."""
 
     def __init__(self, folder: Path, stack: ExitStack, datasets: Mapping[str, Path]) -> None:
-        self._folder, self._stack, self._datasets = folder, stack, datasets
+        self._folder = folder
+        self._stack = stack
+        self._datasets = datasets
 
     def found(self, name: str, model: str, *options: str) -> StoredExperts:
         """Create the run, train the first expert, and return the founder's view of the experts."""
         self._folder.mkdir()
-        file, state = self._folder / "run.toml", self._folder / name
+        file = self._folder / "run.toml"
+        state = self._folder / name
         new = ("new", self._datasets[name], "--model", model, "--experts", *options)
         file.write_text(murmura(state, *new))
         self.founder = self._start(name, file)
@@ -55,10 +58,12 @@ class Members:
         node = self._start(BAD, *self._join, "--no-train")
         _wait_for(node, "experts", len(experts))
         node.stop()
-        stored, identity = _experts_of(node), Identity.load(node.paths.identity)
+        stored = _experts_of(node)
+        identity = Identity.load(node.paths.identity)
         key = Key.of(torch.stack([expert.key.mean for expert in experts]))
         noise = {n: _BAD_DEVIATION * torch.randn_like(t) for n, t in stored.format.zeros().items()}
-        data, store = stored.format.pack(key, noise), ExpertStore(stored.folder)
+        data = stored.format.pack(key, noise)
+        store = ExpertStore(stored.folder)
         sha256 = hashlib.sha256(data).hexdigest()
         card = Card(author=identity.peer_id, version=1, name=BAD, sha256=sha256)
         store.write(card, data)
@@ -81,7 +86,8 @@ class Members:
 def train_together(folder: Path, datasets: Mapping[str, Path], model: str, *options: str) -> Path:
     """Run a daemon per dataset at once, and return the exported adapters."""
     folder.mkdir()
-    founder, file = next(iter(datasets)), folder / "run.toml"
+    founder = next(iter(datasets))
+    file = folder / "run.toml"
     file.write_text(murmura(folder / founder, "new", datasets[founder], "--model", model, *options))
     with ExitStack() as stack:
         nodes: list[LocalNode] = []

@@ -51,7 +51,8 @@ def write_datasets(
 ) -> dict[str, Tensor]:
     """Write a dataset for each text and a `pooled` one, and return the test rows, (rows, ROW)."""
     tokenizer: Any = AutoTokenizer.from_pretrained(model)
-    rng, tests = random.Random(seed), {}
+    rng = random.Random(seed)
+    tests = {}
     for name, text in texts.items():
         tokens = torch.tensor(tokenizer.encode(text, verbose=False))
         if len(tokens) < (needed := _BLOCK * sum(_SPLITS.values())):

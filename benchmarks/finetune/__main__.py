@@ -72,7 +72,8 @@ def compare(folder: Path, model: str, train: list[Example], test: list[Example])
     from benchmarks.real_models.nodes import write_run
     from murmura.node.run.file import read_run_file
 
-    base, run_file = model_folder(model), folder / "run.toml"
+    base = model_folder(model)
+    run_file = folder / "run.toml"
     write_run(run_file, str(folder / "data"), base, {"evaluate_every": 0}, rank=RANK, passes=1)
     run = read_run_file(run_file)
     if run.training.steps * run.training.batch != len(train):

@@ -62,7 +62,9 @@ def build_trainer(
     run: RunSpec, examples: list[Example], microbatch: int, folder: Path
 ) -> SFTTrainer:
     """Return a trainer for the untuned model. Its `save_model` writes to `folder`."""
-    model, optimizer, steps = run.model, run.optimizer, run.training.steps
+    model = run.model
+    optimizer = run.optimizer
+    steps = run.training.steps
     assert isinstance(model, HuggingFaceSpec)
     assert isinstance(optimizer, AdamWSpec)
     assert model.lora is not None

@@ -31,10 +31,12 @@ _ROUND_TRIP_S: Final = 0.05
 
 
 def measure(folder: Path, source: Path, threads: int) -> dict[str, Any]:
-    run, export = run_file(folder, source), folder / "export"
+    run = run_file(folder, source)
+    export = folder / "export"
     with finished_run(folder / "near", run, (0, 1, 2, 1), threads) as (client, hosts):
         client.ask("export", timeout_s=WAIT_S, path=str(export), dtype="float32")
-        baseline, model = Baseline(export), _model_at(client, source)
+        baseline = Baseline(export)
+        model = _model_at(client, source)
         expected = baseline.answer()
         figures = _one_stream(model, baseline)
         print(f"one stream: {figures}", file=sys.stderr)
@@ -134,7 +136,8 @@ def main() -> int:
     )
     add("--threads", type=int, default=1, help="torch threads per process")
     add("--json", action="store_true", help="print one line of JSON")
-    options, started_s = parser.parse_args(), time.monotonic()
+    options = parser.parse_args()
+    started_s = time.monotonic()
     torch.set_num_threads(options.threads)
     with tempfile.TemporaryDirectory() as folder:
         figures = measure(Path(folder), model_folder(options.model), options.threads)

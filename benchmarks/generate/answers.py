@@ -47,7 +47,8 @@ class Baseline:
         )["input_ids"]
 
     def answer(self, *, batch: int = 1) -> Answer:
-        ids, began_s = torch.tensor([self.prompt] * batch), time.perf_counter()
+        ids = torch.tensor([self.prompt] * batch)
+        began_s = time.perf_counter()
         written = self._model.generate(
             ids, attention_mask=torch.ones_like(ids), max_new_tokens=TOKENS
         )
@@ -58,7 +59,8 @@ def through_stages(
     model: LanguageModel, prompt: list[int], halfway: Callable[[], object] = lambda: None
 ) -> Answer:
     """Sample and decode as `murmura serve` does."""
-    answer, began_s = Answer(), time.perf_counter()
+    answer = Answer()
+    began_s = time.perf_counter()
     recorded = replace(
         model,
         open_session=lambda: _Recorder(model.open_session(), answer, halfway),

@@ -85,13 +85,18 @@ def _liars_jobs(options: argparse.Namespace) -> list[Job]:
     (depth,) = options.depth or (3,)
     return [
         Job(
-            method=method, depth=depth, data="dirichlet", seed=seed, file=options.data,
-            lie=lie, placed=True,
+            method=method,
+            depth=depth,
+            data="dirichlet",
+            seed=seed,
+            file=options.data,
+            lie=lie,
+            placed=True,
         )
         for lie in (None, *LIES)
         for method in ("plain", "ours")
         for seed in range(1, options.seeds + 1)
-    ]  # fmt: skip
+    ]
 
 
 def _run_all(jobs: Sequence[Job]) -> dict[Job, Curve]:
@@ -100,7 +105,8 @@ def _run_all(jobs: Sequence[Job]) -> dict[Job, Curve]:
     with ProcessPoolExecutor(usable_cores()) as pool:
         waiting = {pool.submit(run, job): job for job in jobs}
         for done in as_completed(waiting):
-            job, curve = waiting[done], done.result()
+            job = waiting[done]
+            curve = done.result()
             runs[job] = curve
             print(
                 f"{len(runs)}/{len(jobs)} {job.method} depth={job.depth} {job.data} seed={job.seed} "

@@ -90,9 +90,11 @@ def federated(peers: Population, *, rounds: int) -> Curve:
             curve.rounds.append(float(done))
             curve.accuracy.append(peers.accuracy([0]))
             curve.variances.append(
-                [float(peers.weights[0, a:b].var()) if b - a > 1 else 0.0
-                 for a, b in peers.table.bounds]
-            )  # fmt: skip
+                [
+                    float(peers.weights[0, a:b].var()) if b - a > 1 else 0.0
+                    for a, b in peers.table.bounds
+                ]
+            )
         peers.train(everybody)
         peers.weights[:] = peers.weights.mean(0)
     return curve

@@ -101,7 +101,8 @@ class Population:
         while len(self._queues[index]) < size:
             order = torch.randperm(len(data), generator=self._generator)
             self._queues[index] = torch.cat([self._queues[index], order])
-        chosen, self._queues[index] = self._queues[index][:size], self._queues[index][size:]
+        chosen = self._queues[index][:size]
+        self._queues[index] = self._queues[index][size:]
         return Samples(data.x[chosen], data.y[chosen])
 
     def _forward(self, weights: Tensor, x: Tensor) -> Tensor:

@@ -86,11 +86,16 @@ class Swarm:
         layout = population.table.layout(dtype="float32", parts=spec.parts)
         self.cores = [
             Gossip(
-                peer, spec, layout, seed=seed, epoch=1,
-                rng=random.Random(f"{seed}:{index}"), founds=True,
+                peer,
+                spec,
+                layout,
+                seed=seed,
+                epoch=1,
+                rng=random.Random(f"{seed}:{index}"),
+                founds=True,
             )
             for index, peer in enumerate(self.peers)
-        ]  # fmt: skip
+        ]
         self._heap: list[tuple[int, int, int, GossipEvent]] = []
         self._order = 0
         self._now = 0
@@ -124,9 +129,11 @@ class Swarm:
         curve.accuracy.append(self.population.accuracy(self.honest))
         seen = self.population.weights[self.honest]
         curve.variances.append(
-            [float(seen[:, a:b].var(dim=1).mean()) if b - a > 1 else 0.0
-             for a, b in self.population.table.bounds]
-        )  # fmt: skip
+            [
+                float(seen[:, a:b].var(dim=1).mean()) if b - a > 1 else 0.0
+                for a, b in self.population.table.bounds
+            ]
+        )
 
     def _step(self) -> None:
         """Do everything of the next tick at which something happens."""
@@ -211,9 +218,14 @@ class Swarm:
         self._pushers[receiver][self._handle] = (index, effect.call)
         ticks = self._rng.randint(1, 2)
         arrived = ModelArrived(
-            self._now + ticks, self.peers[index], effect.push, self._handle,
-            len(model.numbers), True, model.moments.finite,
-        )  # fmt: skip
+            self._now + ticks,
+            self.peers[index],
+            effect.push,
+            self._handle,
+            len(model.numbers),
+            True,
+            model.moments.finite,
+        )
         self._later(ticks, receiver, arrived)
 
     def _average(self, index: int, effect: AverageModels) -> None:

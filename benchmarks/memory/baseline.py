@@ -40,7 +40,8 @@ def _train(folder: Path, quantized: bool, context: int, threads: int) -> dict[st
     optimizer = torch.optim.AdamW(p for p in model.parameters() if p.requires_grad)
     loading = peak_bytes(os.getpid())
     Path("/proc/self/clear_refs").write_text("5")  # resets the peak
-    tokens, seconds = torch.randint(model.config.vocab_size, (1, context)), []
+    tokens = torch.randint(model.config.vocab_size, (1, context))
+    seconds = []
     for _ in range(2):
         started_s = time.perf_counter()
         model(tokens, labels=tokens, use_cache=False).loss.backward()
@@ -59,7 +60,9 @@ def _train(folder: Path, quantized: bool, context: int, threads: int) -> dict[st
 
 def _product_seconds(dtype: torch.dtype) -> float:
     """Time the forward and backward products of a linear layer."""
-    x, weight, seconds = torch.ones(256, 1024, dtype=dtype), torch.ones(1024, 1024, dtype=dtype), []
+    x = torch.ones(256, 1024, dtype=dtype)
+    weight = torch.ones(1024, 1024, dtype=dtype)
+    seconds = []
     for _ in range(2):
         started_s = time.perf_counter()
         torch.mm(x @ weight.T, weight)

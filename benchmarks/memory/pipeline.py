@@ -71,7 +71,8 @@ def _length(batch: int) -> dict[str, int]:
 
 
 def _train(file: Path, memory: Sequence[int], *, forms: Sequence[str]) -> dict[str, Any]:
-    folder, began_s = file.parent, time.monotonic()
+    folder = file.parent
+    began_s = time.monotonic()
     nodes: list[WatchedNode] = []
     with ExitStack() as stack:
         for index, limit in enumerate(memory):

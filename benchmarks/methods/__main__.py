@@ -37,7 +37,8 @@ def main() -> int:
     holds: dict[str, bool] = {}
     for part in [options.part] if options.part else parts if options.all else _DEFAULT_PARTS:
         figures, bounds = parts[part]()
-        report, holds = report | figures, holds | bounds
+        report = report | figures
+        holds = holds | bounds
     report["bounds_broken"] = [key for key in holds if not holds[key]]
     print(json.dumps(report | processor(), indent=None if options.json else 2), flush=True)
     if options.plots:

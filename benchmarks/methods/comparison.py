@@ -59,7 +59,8 @@ def time_to_reach(
             return math.inf
         length *= 2
     while outcome_at(length).loss < loss and length > _LENGTH_MIN:
-        long, short = outcome_at(length), outcome_at(length := length / 2)
+        long = outcome_at(length)
+        short = outcome_at(length := length / 2)
         if short.loss > loss:
             share = (short.loss - loss) / (short.loss - long.loss)
             return float(short.seconds * (long.seconds / short.seconds) ** share)
@@ -72,7 +73,9 @@ class Comparison:
     def __init__(
         self, pool: Executor, run: RunSpec, effort: Effort, journal: Journal | None = None
     ) -> None:
-        self._pool, self._run, self._effort = pool, run, effort
+        self._pool = pool
+        self._run = run
+        self._effort = effort
         self._journal = journal or Journal()
         self._runs: dict[str, Future[Outcome]] = {}
         self._lock = threading.Lock()
@@ -96,7 +99,8 @@ class Comparison:
             }
             for method in METHODS
         }
-        default, sparse = methods[DEFAULT], methods["sparseloco"]
+        default = methods[DEFAULT]
+        sparse = methods["sparseloco"]
         slow = self._outcome("slow", DEFAULT, Tuning(), self._effort.tuning_seed, _TARGET_LENGTH)
         report: dict[str, Any] = {
             "sparse_bytes_ratio": round(default["bytes_per_round"] / sparse["bytes_per_round"], 2),
@@ -146,7 +150,8 @@ class Comparison:
 
     def _tune(self, link: str, method: str) -> Tuning:
         """Choose the round length, and then the outer rate."""
-        effort, best = self._effort, Tuning()
+        effort = self._effort
+        best = Tuning()
         best_s = self._time(link, method, best, effort.tuning_seed)
         for key, factors in (
             ("round_length", effort.round_lengths if link == "slow" else ()),
@@ -155,7 +160,8 @@ class Comparison:
             for tuning in [replace(best, **{key: factor}) for factor in factors]:
                 seconds = self._time(link, method, tuning, effort.tuning_seed, best_s)
                 if seconds < best_s:
-                    best, best_s = tuning, seconds
+                    best = tuning
+                    best_s = seconds
         return best
 
     def _time(

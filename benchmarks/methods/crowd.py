@@ -48,7 +48,8 @@ def under_churn(run: RunSpec, peers: int, kills: int) -> dict[str, Any]:
             swarm.kill(_leader(swarm))
             everybody += await swarm.add({peers + kill: _MACHINE})
         await swarm.until(lambda: any(node.peer.finished for node in swarm.nodes))
-        trained_s, sent = trio.current_time(), {node: node.rates.sent_bytes for node in everybody}
+        trained_s = trio.current_time()
+        sent = {node: node.rates.sent_bytes for node in everybody}
         members = [node for node in everybody if node.peer.core.rounds]
         reserve = [node for node in everybody if node not in members]
         await swarm.finish(swarm.nodes)

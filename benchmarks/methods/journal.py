@@ -18,7 +18,8 @@ class Journal:
     """Has one JSON line per trial. Without a path, it keeps nothing."""
 
     def __init__(self, path: Path | None = None) -> None:
-        self._path, self._lock = path, threading.Lock()
+        self._path = path
+        self._lock = threading.Lock()
         self.earlier: dict[str, Outcome] = {}
         """The trials that were in the file at the start."""
         for line in path.read_text().splitlines() if path and path.exists() else ():

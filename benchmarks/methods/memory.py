@@ -23,18 +23,21 @@ from murmura.swarm.learner.task import open_task
 def peak_memory(run_file: str) -> dict[str, float]:
     """Return resident bytes per parameter, for 50M parameters that are all trained."""
     larger = edited(run_file, layers=4, width=1024, heads=8)
-    kinds, context = ("inference", "one_byte", "diloco"), multiprocessing.get_context("spawn")
+    kinds = ("inference", "one_byte", "diloco")
+    context = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(1, context, max_tasks_per_child=1) as pool:
         return {kind: pool.submit(_peak, larger, kind).result() for kind in kinds}
 
 
 def _peak(run_file: str, kind: str) -> float:
     torch.set_num_threads(1)
-    run, me = parsed(run_file), PeerID(b"benchmark")
+    run = parsed(run_file)
+    me = PeerID(b"benchmark")
     if kind == "diloco":
         run = replace(run, table=CollectiveSpec())
     task = open_task(run)
-    batches, before = task.batches(0, salt=b""), _status_bytes("VmRSS")
+    batches = task.batches(0, salt=b"")
+    before = _status_bytes("VmRSS")
     learner = Learner(run, task, batches, seed=run.seed)
     Path("/proc/self/clear_refs").write_text("5")  # forget the peak of loading, which all share
     if kind == "inference":

@@ -69,7 +69,8 @@ class Weather:
 
     def settle(self) -> None:
         """End a batch: wait for what is owed, so that trainers are as slow as if they had waited."""
-        owed_s, self.debt_s = self.debt_s, 0.0
+        owed_s = self.debt_s
+        self.debt_s = 0.0
         self.clock.sleep(owed_s)
 
 

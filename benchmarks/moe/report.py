@@ -77,7 +77,9 @@ def figures(runs: Runs, tested: Callable[[int], Sequence[int]]) -> dict[str, Any
       tested: the images that a seed tests on, in the order of `Outcome.right`.
     """
     losses = _Losses(runs, tested)
-    lost, errors, differences = {}, {}, {}
+    lost = {}
+    errors = {}
+    differences = {}
     for experts, values in losses.of.items():
         lost[name_of(experts)], errors[name_of(experts)], _, _ = losses.points(values)
         if experts:

@@ -87,7 +87,7 @@ def block(width: int) -> nn.Module:
     """Return an expert, or a block of the dense network."""
     return _Residual(
         nn.Linear(width, 4 * width), nn.LayerNorm(4 * width), nn.ReLU(), nn.Linear(4 * width, width)
-    )  # fmt: skip
+    )
 
 
 class _Residual(nn.Sequential):
@@ -157,7 +157,9 @@ class Run:
         seed: int,
     ) -> None:
         self._split = Split(_flat(split.train), _flat(split.test), split.classes)
-        self._sizes, self._condition, self._peak = sizes, condition, rate
+        self._sizes = sizes
+        self._condition = condition
+        self._peak = rate
         self._seed = seed
         side = math.isqrt(experts)
         self._grids = [Grid(f"ffn{i}", (side, side)) for i in range(sizes.layers) if experts]
@@ -166,7 +168,8 @@ class Run:
         self._clock = Clock()
         self._batches = self._draw_batches()
         self._begun = 0
-        self._trunk_seen, self._seen = Seen(), Seen()
+        self._trunk_seen = Seen()
+        self._seen = Seen()
         self._shared = self._copy(None, 0)
         self._outcome = Outcome([])
 
@@ -183,7 +186,8 @@ class Run:
         outcome.right = self._right().tolist()
         outcome.samples.append(self._begun)
         outcome.accuracy.append(100 * sum(outcome.right) / len(outcome.right))
-        outcome.staleness, outcome.staleness_trunk = self._seen.mean, self._trunk_seen.mean
+        outcome.staleness = self._seen.mean
+        outcome.staleness_trunk = self._trunk_seen.mean
         return outcome
 
     # --- making ---
@@ -226,7 +230,8 @@ class Run:
     def _draw_batches(self) -> Iterator[Tensor]:
         """Yield indices, each sample once before any twice: the same for every model of a seed."""
         generator = torch.Generator().manual_seed(self._seed)
-        count, batch = len(self._split.train), self._sizes.batch
+        count = len(self._split.train)
+        batch = self._sizes.batch
         for _ in range(-(-self._sizes.samples // (count - count % batch))):
             order = torch.randperm(count, generator=generator)
             yield from torch.split(order[: count - count % batch], batch)

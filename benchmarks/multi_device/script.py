@@ -57,10 +57,18 @@ def main(folder: Path, rank: int, job: dict[str, Any]) -> None:
     model = build(lora=job["lora"])
     wrapped = wrap(model, job["wrapper"])
     optimizer = torch.optim.AdamW([p for p in model.parameters() if p.requires_grad], 1e-3)
-    strategy = None if job["invite"] else murmura.DiLoCo(
-        local_steps=4, outer_rate=0.7, outer_momentum=0.5,
-        peers_to_start=job["peers"], gather_floor_s=60.0, gather_ceiling_s=120.0,
-    )  # fmt: skip
+    strategy = (
+        None
+        if job["invite"]
+        else murmura.DiLoCo(
+            local_steps=4,
+            outer_rate=0.7,
+            outer_momentum=0.5,
+            peers_to_start=job["peers"],
+            gather_floor_s=60.0,
+            gather_ceiling_s=120.0,
+        )
+    )
     with murmura.attach(
         optimizer, job["invite"], model=wrapped, strategy=strategy, steps=job["steps"],
         listen=("/ip4/127.0.0.1/tcp/0",),

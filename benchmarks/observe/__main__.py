@@ -91,7 +91,8 @@ def main(*, as_json: bool) -> None:
 
 def _training(folder: Path) -> dict[str, Any]:
     """Let one node be the whole pipeline, so that its compute thread never waits for anybody."""
-    kept, scrapes = [], []
+    kept = []
+    scrapes = []
     with _node(folder, "training", "--http-listen", "0") as node:
         port = _port(node)
         _counted(node)
@@ -169,14 +170,16 @@ def _counted(node: LocalNode) -> int:
 
 def _rate(node: LocalNode) -> float:
     """Return the microbatches a second over one window."""
-    before, began_s = _counted(node), time.monotonic()
+    before = _counted(node)
+    began_s = time.monotonic()
     time.sleep(WINDOW_S)
     return (_counted(node) - before) / (time.monotonic() - began_s)
 
 
 def _cpu_share(node: LocalNode) -> float:
     """Return the daemon's processor seconds a second over one window."""
-    before_s, began_s = cpu_seconds_of(node.process.pid), time.monotonic()
+    before_s = cpu_seconds_of(node.process.pid)
+    began_s = time.monotonic()
     time.sleep(IDLE_WINDOW_S)
     return (cpu_seconds_of(node.process.pid) - before_s) / (time.monotonic() - began_s)
 

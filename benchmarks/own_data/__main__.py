@@ -70,7 +70,8 @@ def main() -> int:
     add("--mode", choices=("collective", "gossip"), default="collective")
     add("--fedprox", type=float, default=0.01, metavar="MU")
     add("--json", action="store_true", help="print one line of JSON")
-    options, started_s = parser.parse_args(), time.monotonic()
+    options = parser.parse_args()
+    started_s = time.monotonic()
     try:
         texts = read_texts(options.data)
     except (OSError, ValueError) as error:

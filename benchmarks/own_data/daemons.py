@@ -32,7 +32,8 @@ def train(folder: Path, datasets: Mapping[str, Path], *options: str) -> dict[str
       options: of `murmura new`, for the first member. With `--own-data`, `NAME.personal` is written too.
     """
     folder.mkdir()
-    founder, file = next(iter(datasets)), folder / "run.toml"
+    founder = next(iter(datasets))
+    file = folder / "run.toml"
     file.write_text(murmura(folder / founder, "new", datasets[founder], *options))
     with ExitStack() as stack:
         nodes: dict[str, LocalNode] = {}
@@ -50,13 +51,15 @@ def train(folder: Path, datasets: Mapping[str, Path], *options: str) -> dict[str
 
 def finish(node: LocalNode) -> dict[str, Any]:
     """Return the mode's status at the end. Raises TimeoutError if the run stays at one step."""
-    step, deadline_s = None, time.monotonic() + _STALLED_S
+    step = None
+    deadline_s = time.monotonic() + _STALLED_S
     while time.monotonic() < deadline_s:
         status = node.ask("status", timeout_s=60.0)
         section: dict[str, Any] = status["services"].get(status["run"]["mode"], {})
         if section.get("finished"):
             return section
         if section.get("step") != step:
-            step, deadline_s = section.get("step"), time.monotonic() + _STALLED_S
+            step = section.get("step")
+            deadline_s = time.monotonic() + _STALLED_S
         time.sleep(1.0)
     raise TimeoutError(f"a daemon has not finished: {node.tail()}")

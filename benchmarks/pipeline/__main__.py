@@ -125,7 +125,9 @@ def main(
 
 def _compared(folder: Path, width: int, pairs: int, seconds: float) -> dict[str, Any]:
     """Alternate between one process, the daemons and hivemind."""
-    ours, theirs, alone = [], [], []
+    ours = []
+    theirs = []
+    alone = []
     run = _run_file(folder, width, STAGES)
     for pair in range(pairs):
         alone.append(_alone(_run_file(folder, width, 1), seconds))

@@ -20,9 +20,11 @@ def main(run_file: str, seconds: float) -> None:
     from murmura.swarm.pipeline.hosted_stage import HostedStage
 
     run = read_run_file(Path(run_file))
-    stage, dataset = HostedStage(run, 0), load_dataset(run)
+    stage = HostedStage(run, 0)
+    dataset = load_dataset(run)
     microbatches = run.table.microbatches
-    done, began_s = 0, 0.0
+    done = 0
+    began_s = 0.0
     while not began_s or time.monotonic() < began_s + seconds:
         step, index = divmod(done, microbatches)
         batch = dataset.training_batch(step, index)

@@ -59,7 +59,8 @@ class Backend(ModuleBackend):  # type: ignore[misc]  # hivemind has no types
 
     def __init__(self, *args: Any, batch: int, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self._batch, self._seen = batch, 0
+        self._batch = batch
+        self._seen = 0
 
     def on_backward(self, batch_size: int) -> None:
         self._seen += batch_size
@@ -71,7 +72,8 @@ class Backend(ModuleBackend):  # type: ignore[misc]  # hivemind has no types
 def serve(run: RunSpec, stage: int) -> None:
     """Host one stage until the input ends."""
     pipeline = pipeline_of(run)
-    stages, model = pipeline.stages, pipeline.model
+    stages = pipeline.stages
+    model = pipeline.model
     module: nn.Module = build_stage(model, stages, stage, run.seed)
     tokens = BatchTensorDescriptor(model.context, dtype=torch.int64)
     schema = [tokens if stage == 0 else BatchTensorDescriptor(model.context, model.width)]
@@ -140,7 +142,9 @@ def train(run: RunSpec, servers: list[dict[str, str]]) -> None:
     answer_line({})
     with ThreadPoolExecutor(IN_FLIGHT) as pool:
         for line in sys.stdin:
-            seconds, before, began_s = json.loads(line)["seconds"], done, time.monotonic()
+            seconds = json.loads(line)["seconds"]
+            before = done
+            began_s = time.monotonic()
             for future in [pool.submit(until, began_s + seconds) for _ in range(IN_FLIGHT)]:
                 future.result()
             answer_line({"microbatches_per_second": (done - before) / (time.monotonic() - began_s)})

@@ -86,7 +86,9 @@ def counted_in(status: dict[str, Any]) -> int:
 
 def counted_per_second(nodes: Sequence[LocalNode], seconds: float) -> float:
     """Measure the microbatches per second of a pipeline with one node per stage."""
-    before, began_s = sum(counted_in(node.ask("status")) for node in nodes), time.monotonic()
+    before = sum(counted_in(node.ask("status")) for node in nodes)
+    began_s = time.monotonic()
     time.sleep(seconds)
-    after, took_s = sum(counted_in(node.ask("status")) for node in nodes), time.monotonic()
+    after = sum(counted_in(node.ask("status")) for node in nodes)
+    took_s = time.monotonic()
     return (after - before) / len(nodes) / (took_s - began_s)

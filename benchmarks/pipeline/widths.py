@@ -72,7 +72,8 @@ def _rate(folder: Path, run: Path, seconds: float) -> tuple[float, float]:
         nodes = start(stack, folder, run, _STAGES, flags=flags)
         for node in nodes:
             node.wait_until(lambda status: counted_in(status) > 1, _START_S)
-        before, began_s = [_sent(node) for node in nodes], time.monotonic()
+        before = [_sent(node) for node in nodes]
+        began_s = time.monotonic()
         rate = counted_per_second(nodes, seconds)
         sent = max(_sent(node) - was for node, was in zip(nodes, before, strict=True))
         return rate, sent / (time.monotonic() - began_s)

@@ -51,7 +51,8 @@ class Fleet:
                 self.folder / name,
                 *self._flags,
                 *self._bootstrap,
-                *("--listen", self._listen[name]),
+                "--listen",
+                self._listen[name],
                 *flags,
             )
 

@@ -29,7 +29,9 @@ def leaving(folder: Path, rng: random.Random, say: Callable[[str], None]) -> dic
         fleet.start()
         fleet.wait_whole()
         fleet.wait_steps(5)
-        drains, codes, returns = [], [], []
+        drains = []
+        codes = []
+        returns = []
         for _ in range(TERMS):
             name = _after_a_moment(fleet, rng)
             node = fleet.end(name)
@@ -98,7 +100,8 @@ def microbatches_lost(journals: Sequence[Sequence[Record]]) -> tuple[int, int]:
     So does a record that nodes disagree about, or that does not follow from the one before: then nothing is proved.
     """
     records, problems = merge_journals(journals)
-    lost, checked = len(problems), 0
+    lost = len(problems)
+    checked = 0
     for before, record in itertools.pairwise(records):
         if record.commits_step:
             checked += 1

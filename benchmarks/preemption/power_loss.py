@@ -48,7 +48,9 @@ def power_loss(folder: Path, rng: random.Random, say: Callable[[str], None]) -> 
     """Kill all nodes five times and start them again in any order; compare the outcome with a run in one process."""
     run_file = write_run(folder / "power.toml", steps=_STEPS)
     flags = ("--checkpoint-every-steps", str(EVERY_STEPS))
-    lost, allowed, resumed_s = [], [], []
+    lost = []
+    allowed = []
+    resumed_s = []
     with Fleet(folder / "p", run_file, names_of(), *flags) as fleet:
         fleet.start()
         for number in range(1, LOSSES + 1):
@@ -96,7 +98,8 @@ def power_loss(folder: Path, rng: random.Random, say: Callable[[str], None]) -> 
 
 def _lose_power(fleet: Fleet, rng: random.Random) -> _Loss:
     """Let steps pass, kill all nodes at a random moment, and say how far they had come."""
-    first, began_s = fleet.step(), time.monotonic()
+    first = fleet.step()
+    began_s = time.monotonic()
     fleet.wait_steps(_STEPS_BETWEEN + rng.randrange(EVERY_STEPS))
     step_s = (time.monotonic() - began_s) / max(1, fleet.step() - first)
     write_s = max(
@@ -118,9 +121,11 @@ def _goes_on(fleet: Fleet, *, epoch: int) -> Record:
         for record in [next((r for r in journal if r.epoch == epoch), None)]
         if record is not None and not record.commits_step
     }
-    found = [record for record in firsts.values() if record.index == min(
-        r.index for r in firsts.values()
-    )]  # fmt: skip
+    found = [
+        record
+        for record in firsts.values()
+        if record.index == min(r.index for r in firsts.values())
+    ]
     if len(found) != 1:
         raise NodeError(f"epoch {epoch} began {len(found)} times")
     return found[0]
@@ -130,8 +135,10 @@ def _hold_all_stages(fleet: Fleet, rng: random.Random) -> list[str]:
     """Choose four nodes that have all stages on their disks, and are a majority."""
     by_stage: dict[str, list[str]] = {}
     for name in rng.sample(fleet.names, len(fleet.names)):
-        newest = max((fleet.folder / name).glob("runs/*/checkpoints/stage+*/*.json"),
-                     key=lambda path: path.name)  # fmt: skip
+        newest = max(
+            (fleet.folder / name).glob("runs/*/checkpoints/stage+*/*.json"),
+            key=lambda path: path.name,
+        )
         by_stage.setdefault(newest.parent.name, []).append(name)
     chosen = [names[0] for names in by_stage.values()]
     return chosen + [n for n in fleet.names if n not in chosen][: _FEWER - len(chosen)]

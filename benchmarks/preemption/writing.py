@@ -27,14 +27,20 @@ def writing(folder: Path, rng: random.Random, say: Callable[[str], None]) -> dic
     Half a pair is `span` steps; a checkpoint is due at the first step of every second span.
     """
     run_file = write_run(
-        folder / "writing.toml", stages=1, replicas=1, layers=6, width=256, context=64,
-    )  # fmt: skip
+        folder / "writing.toml",
+        stages=1,
+        replicas=1,
+        layers=6,
+        width=256,
+        context=64,
+    )
     flags = ("--run", str(run_file), "--threads", "1", "--nice", "0")
     span = _steps_per_span(folder / "pace", flags)
     every = ("--checkpoint-every-steps", str(2 * span))
     with LocalNode(folder / "w", *flags, *every) as node:
         node.wait_ready()
-        with_s, without_s = [], []
+        with_s = []
+        without_s = []
         begins = _reach(node, 2 * span)
         before = _costs(node)
         for pair in range(1, PAIRS + 1):

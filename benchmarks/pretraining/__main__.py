@@ -58,7 +58,8 @@ def main(
     *, as_json: bool, part: str, tokenizer: str, data: Path | None, seed: int, keep: Path | None
 ) -> None:
     """Measure, print, and exit 1 if a figure misses its bound."""
-    started_s, result = time.monotonic(), dict[str, Any]()
+    started_s = time.monotonic()
+    result = dict[str, Any]()
     with tempfile.TemporaryDirectory(prefix="murmura-") as name:  # a Unix socket needs a short path
         folder = (keep or Path(name)).absolute()
         os.environ["MURMURA_STATE_DIR"] = str(folder / "state")
@@ -78,7 +79,8 @@ def measure_corpus(folder: Path, tokenizer: str, seed: int) -> dict[str, float]:
     """The smaller corpus is the first tenth of the shards."""
     if is_hub_name(tokenizer):  # the stand-in has no models
         tokenizer = str(download(tokenizer, patterns=("config.json", "*token*.json")))
-    corpus, options = folder / "corpus", ("--size", "20M", "--tokenizer", tokenizer)
+    corpus = folder / "corpus"
+    options = ("--size", "20M", "--tokenizer", tokenizer)
     write_shards(corpus, count=_SHARDS, text_bytes=_TEXT_BYTES // _SHARDS, seed=seed)
     hashes = list(published_hashes(corpus).items())
     small, large = (

@@ -19,10 +19,12 @@ def write_shards(folder: Path, *, count: int, text_bytes: int, seed: int) -> Non
     """Write `count` shards with about `text_bytes` of text each."""
     pages = sorted((Path(__file__).parents[2] / "docs").glob("*.md"))
     found = re.findall(r"[A-Za-z]{2,}[.,]?", "".join(page.read_text() for page in pages))
-    words, word_bytes = pa.array(found), 1 + sum(map(len, found)) / len(found)
+    words = pa.array(found)
+    word_bytes = 1 + sum(map(len, found)) / len(found)
     (folder / "data").mkdir(parents=True)
     for index in range(count):
-        rng, total = np.random.default_rng([seed, index]), int(text_bytes / word_bytes)
+        rng = np.random.default_rng([seed, index])
+        total = int(text_bytes / word_bytes)
         lengths = 1 + rng.lognormal(np.log(_DOCUMENT_WORDS), 0.9, total // 100 + 1).astype(int)
         ends = np.cumsum(lengths)
         offsets = np.concatenate(([0], ends[ends < total], [total])).astype(np.int32)

@@ -37,7 +37,9 @@ class Scenario:
 
     def __init__(self, folder: Path, case: Case, stack: ExitStack) -> None:
         folder.mkdir(mode=0o700)
-        self._folder, self._case, self._stack = folder, case, stack
+        self._folder = folder
+        self._case = case
+        self._stack = stack
         self._run_file = folder / "run.toml"
         self._nodes: dict[str, LocalNode] = {}
         self._hubs: dict[str, local_hub.LocalHub] = {}
@@ -113,7 +115,8 @@ class Scenario:
         return read_steps(self._folder / f"{name}.steps")
 
     def _wait(self, name: str, count: int) -> list[Step]:
-        deadline_s, node = time.monotonic() + _TIMEOUT_S, self._nodes[name]
+        deadline_s = time.monotonic() + _TIMEOUT_S
+        node = self._nodes[name]
         while len(steps := self._steps(name)) < count:
             if time.monotonic() > deadline_s or node.process.poll() is not None:
                 raise TimeoutError(f"the daemon {name} has not made progress: {node.tail()}")
@@ -128,7 +131,8 @@ def measure(folder: Path, small: Case, large: Case, *, steps: int) -> dict[str, 
         small_s = scenario.found()
     with ExitStack() as stack:
         scenario = Scenario(folder / "large", large, stack)
-        new_s, large_s = scenario.create(), scenario.found()
+        new_s = scenario.create()
+        large_s = scenario.found()
         return {
             "new_seconds": new_s,
             "first_step_seconds": large_s,

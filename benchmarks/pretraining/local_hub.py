@@ -70,10 +70,8 @@ def serving(folder: Path, hashes: Mapping[str, str]) -> Iterator[LocalHub]:
 
         def _send_file(self, name: str) -> None:
             start = int(self.headers.get("Range", "0").removeprefix("bytes=").rstrip("-"))
-            size, has_token = (
-                (folder / name).stat().st_size - start,
-                "Authorization" in self.headers,
-            )
+            size = (folder / name).stat().st_size - start
+            has_token = "Authorization" in self.headers
             hub.downloads.append(Download(name, size, time.monotonic(), has_token))
             self._start(206 if start else 200, size)
             with (folder / name).open("rb") as file:

@@ -24,7 +24,9 @@ from murmura.swarm.learner.task import TextTask
 
 def trace(file: Path) -> None:
     """A step's wait is the time until its rows are ready, and until they form a batch."""
-    await_data, batch_at, train = PlannedWorkload.await_data, TextTask.batch_at, Learner._train
+    await_data = PlannedWorkload.await_data
+    batch_at = TextTask.batch_at
+    train = Learner._train
     wait_s = 0.0
 
     async def awaited(workload: PlannedWorkload, wanted: Any) -> None:

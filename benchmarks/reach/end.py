@@ -50,7 +50,8 @@ async def _send(host: P2pdHost, peer: str, size: int, times: int, address: str =
     if address:
         await host.connect(address)
     stream = await host.open_stream(PeerID.from_text(peer), TAKE)
-    took, piece = [], bytes(PIECE_BYTES)
+    took = []
+    piece = bytes(PIECE_BYTES)
     for _ in range(times):
         began_s = time.perf_counter()
         await stream.send_all(struct.pack("!Q", size))

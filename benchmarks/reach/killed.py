@@ -31,7 +31,8 @@ def measure_kills() -> dict[str, Any]:
             nodes.start(victim)
             while time.monotonic() < killed_s + KILL_EVERY_S:
                 if (now := _step_at_home(nodes)) > step:
-                    step, since_s = now, time.monotonic()
+                    step = now
+                    since_s = time.monotonic()
                 standing_s = max(standing_s, time.monotonic() - since_s)
                 time.sleep(0.05)
         nodes.wait_for_step(step + 1)

@@ -22,7 +22,8 @@ def measure_many() -> dict[str, Any]:
         for home in ROUTERS:
             nodes.start(home)
         warm = nodes.wait_for_step(WARM_STEPS)
-        before, began_s = _relayed(nodes), time.monotonic()
+        before = _relayed(nodes)
+        began_s = time.monotonic()
         time.sleep(MEASURED_S)
         seconds = time.monotonic() - began_s
         steps = nodes.step() - warm

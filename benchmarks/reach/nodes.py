@@ -40,7 +40,12 @@ class Nodes:
         node = self._stack.enter_context(
             LocalNode(
                 self._folder / name,
-                *("--listen", f"/ip4/0.0.0.0/tcp/{PORT}", "--threads", "1", "--notices", "off"),
+                "--listen",
+                f"/ip4/0.0.0.0/tcp/{PORT}",
+                "--threads",
+                "1",
+                "--notices",
+                "off",
                 *self._flags[name],
                 environ={**os.environ, "HOME": str(self._folder)},
                 command=("nsenter", f"--net={self._homes.namespace(name)}", *MURMURA),

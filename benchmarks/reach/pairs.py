@@ -45,7 +45,8 @@ def _measure(*kinds: Router) -> dict[str, Any]:
         warm = nodes.wait_for_step(WARM_STEPS)
         warm_s = time.monotonic()
         time.sleep(MEASURED_S)
-        steps, seconds = nodes.step() - warm, time.monotonic() - warm_s
+        steps = nodes.step() - warm
+        seconds = time.monotonic() - warm_s
         # Of the three pairs of nodes, only the two homes can be relayed.
         relayed = len(nodes.living["left"].ask("status")["network"]["relayed_peers"])
         return {

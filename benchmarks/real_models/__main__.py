@@ -95,16 +95,24 @@ def pipeline(folder: Path, model: Path, text: Path, steps: int, *, rank: int = 0
         train_reference,
     )
 
-    values = {"steps": steps, "context": CONTEXT, "batch": BATCH, "microbatches": BATCH, **_EVALUATION}  # fmt: skip
+    values = {
+        "steps": steps,
+        "context": CONTEXT,
+        "batch": BATCH,
+        "microbatches": BATCH,
+        **_EVALUATION,
+    }
     run_file = write_run(folder / "run.toml", str(text), model, values, stages=STAGES)
     run = read_run_file(run_file)
-    length, tuned = mean_length(run), folder / "tuned"
+    length = mean_length(run)
+    tuned = folder / "tuned"
     nodes = train(folder, run_file, count=STAGES, step_tokens=BATCH * length, tuned=tuned)
     dataset = load_dataset(run)
     reference = train_reference(run, dataset)
     alone = reference.tokens_per_second * length / CONTEXT  # it counts full-length sequences
     found = build_whole(tuned, seed=0)
-    loss, wanted = held_out_loss(found, run, dataset), reference.held_out[steps]
+    loss = held_out_loss(found, run, dataset)
+    wanted = reference.held_out[steps]
     parameters = {name: tensor.detach() for name, tensor in found.named_parameters()}
     return {
         "initial_loss": round(reference.held_out[0], 4),
@@ -129,11 +137,19 @@ def collective(
     from murmura.swarm.learner.task import open_task
 
     local = max(1, steps // 2)
-    values = {"steps": steps, "context": CONTEXT, "batch": OWN_BATCH, **_EVALUATION, "local_steps": local, "peers_to_start": 2}  # fmt: skip
+    values = {
+        "steps": steps,
+        "context": CONTEXT,
+        "batch": OWN_BATCH,
+        **_EVALUATION,
+        "local_steps": local,
+        "peers_to_start": 2,
+    }
     run_file = write_run(folder / "run.toml", str(text), model, values, rank=rank)
     run = read_run_file(run_file)
     length = mean_length(run)
-    step_tokens, tuned = 2 * OWN_BATCH * length, folder / "tuned"
+    step_tokens = 2 * OWN_BATCH * length
+    tuned = folder / "tuned"
     nodes = train(folder, run_file, count=2, step_tokens=step_tokens, tuned=tuned, merged=rank > 0)
     task = open_task(run)
     sent = sum(section["bytes_exchanged"] for section in nodes.sections)

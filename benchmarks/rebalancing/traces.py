@@ -18,7 +18,8 @@ _MASS_EVERY_HOURS: Final = 4.0
 def drawn(hours: float, seed: int) -> list[int]:
     """Return how many machines there are, minute by minute: they come one by one, and go one by one or many at once."""
     rng = random.Random(seed)
-    alive, found = _ALIVE, []
+    alive = _ALIVE
+    found = []
     for _ in range(int(hours * 60)):
         alive += _poisson(rng, _ALIVE / _LIFE_HOURS / 60)
         alive -= _poisson(rng, alive / _LIFE_HOURS / 60)
@@ -38,7 +39,9 @@ def read(path: Path, hours: float) -> list[int]:
     if not rows or rows != sorted(rows, key=lambda row: row[0]):
         raise ValueError(f"{path}: wants rows of hours and machines alive, oldest first")
     length = int(rows[-1][0] * 60) + 1
-    once, next_row, alive = [], 0, 0
+    once = []
+    next_row = 0
+    alive = 0
     for minute in range(length):
         while next_row < len(rows) and rows[next_row][0] * 60 <= minute:
             alive = rows[next_row][1]
@@ -53,7 +56,9 @@ def read(path: Path, hours: float) -> list[int]:
 
 def _poisson(rng: random.Random, mean: float) -> int:
     """Count the events of a minute in which `mean` are expected."""
-    count, left = 0, rng.expovariate(1.0)
+    count = 0
+    left = rng.expovariate(1.0)
     while left < mean:
-        count, left = count + 1, left + rng.expovariate(1.0)
+        count = count + 1
+        left = left + rng.expovariate(1.0)
     return count

@@ -62,16 +62,21 @@ class _CountedExperts(EmulatedExperts):
 
 def train(run: RunSpec, seed: int) -> Outcome:
     """Train to the end. The seed sets weights, batches and noise, but not the validation text."""
-    model, spec, steps = run.model, run.settings(MoeSpec), run.training.steps
+    model = run.model
+    spec = run.settings(MoeSpec)
+    steps = run.training.steps
     assert isinstance(model, ByteTransformerSpec)
     torch.manual_seed(seed)
     experts = {
         uid: build_expert(
-            uid, build_feed_forward(model, spec, uid, seed), run.optimizer,
-            row=(model.width,), generation=1,
+            uid,
+            build_feed_forward(model, spec, uid, seed),
+            run.optimizer,
+            row=(model.width,),
+            generation=1,
         )
         for uid in spec.uids(model.layers)
-    }  # fmt: skip
+    }
 
     def rate() -> float:
         return learning_rate(run.optimizer, step=learner.trained, steps=steps)

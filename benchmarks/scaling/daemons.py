@@ -44,7 +44,8 @@ def time_daemons(run_files: Sequence[str], *, together: bool) -> list[Timed]:
 
 def _watch(nodes: Sequence[LocalNode]) -> list[Timed]:
     """Count the polling intervals in which each node was between its first and last step."""
-    seconds, started_s = [0.0] * len(nodes), time.monotonic()
+    seconds = [0.0] * len(nodes)
+    started_s = time.monotonic()
     while (polled_s := time.monotonic()) < started_s + _TIMEOUT_S:
         statuses = [node.ask("status")["services"].get("collective", {}) for node in nodes]
         if all(status.get("finished") for status in statuses):

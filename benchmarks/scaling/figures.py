@@ -40,7 +40,10 @@ class Figures:
     """Each part is a method that returns its keys of the report."""
 
     def __init__(self, data: Path, trials: Trials, *, tokens: int, sweep: bool) -> None:
-        self._data, self._trials, self._tokens, self._sweep = data, trials, tokens, sweep
+        self._data = data
+        self._trials = trials
+        self._tokens = tokens
+        self._sweep = sweep
         self._file = new_file(data, SMALL, tokens=tokens)
         self._run = parsed(self._file)
 
@@ -85,7 +88,8 @@ class Figures:
         return self._with_costs("4_with_costs", baseline) | {"larger_rates": baseline.rates}
 
     def _with_costs(self, name: str, baseline: Baseline) -> dict[str, Any]:
-        run, cost = baseline.run, self._trials.cost(baseline.run)
+        run = baseline.run
+        cost = self._trials.cost(baseline.run)
         link_s = link_seconds(run, 4, _UPLOAD_BYTES_S, _LATENCY_S)
         return _speedup(name, baseline, self._trials.train(run, (cost,) * 4, link_s), cost)
 
@@ -105,7 +109,8 @@ class Figures:
                 [edited(file, batch=batch, tokens=self._tokens // 3)] * 2, together=False
             )
             step_s[batch] = statistics.fmean(one.seconds / one.status["steps"] for one in alone)
-        seconds, status = max(peer.seconds for peer in pair), pair[0].status
+        seconds = max(peer.seconds for peer in pair)
+        status = pair[0].status
         alone_s = self._small.time_to_reach(status["held_out_loss"], step_s.__getitem__)
         return {
             "speedup_2_daemons": round(alone_s / seconds, 2),

@@ -73,9 +73,12 @@ class VirtualSwarm:
     def __init__(
         self, run: RunSpec, costs: Sequence[Cost], *, link_s: float = 0.0, points: int = 1
     ) -> None:
-        task, spec = open_task(run), run.settings(CollectiveSpec)
-        self._steps, self._codec = run.training.steps, CODECS[spec.codec]
-        self._link_s, self._points = link_s, points
+        task = open_task(run)
+        spec = run.settings(CollectiveSpec)
+        self._steps = run.training.steps
+        self._codec = CODECS[spec.codec]
+        self._link_s = link_s
+        self._points = points
         self._peers: dict[PeerID, _Peer] = {}
         for index, cost in enumerate(costs):
             name = PeerID(b"peer%04d" % index)
@@ -109,7 +112,8 @@ class VirtualSwarm:
                     work.positions, progress=work.progress, scale=work.lr_scale
                 ).finite
                 peer.learner.trained = step + 1
-                samples, cost = len(work.positions), peer.cost
+                samples = len(work.positions)
+                cost = peer.cost
                 ends_s = now_s + cost.step_s(samples)
                 self._post(
                     name,
@@ -145,8 +149,10 @@ class VirtualSwarm:
 
     def _apply(self, now_s: float, peer: _Peer, job: ApplyMean) -> None:
         assert peer.mean is not None
-        replica, curve = peer.replica, self._outcome.curve
-        history, last = History(job.version, job.hashes, plan=job.plan), job.version >= self._steps
+        replica = peer.replica
+        curve = self._outcome.curve
+        history = History(job.version, job.hashes, plan=job.plan)
+        last = job.version >= self._steps
         replica.apply(0, peer.mean, history, overlapped=job.overlapped, last=last, rates=job.rates)
         is_new = not curve or now_s > curve[-1][0]
         if is_new and job.version * self._points >= (len(curve) + 1) * self._steps:

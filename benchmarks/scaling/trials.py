@@ -69,7 +69,8 @@ class Trials:
 
 
 def _train(run: RunSpec, costs: tuple[Cost, ...], link_s: float, points: int) -> Outcome:
-    training, started_s = run.training, time.process_time()
+    training = run.training
+    started_s = time.process_time()
     if run.settings(CollectiveSpec).recipe:
         outcome = VirtualSwarm(run, costs, link_s=link_s, points=points).train()
     else:

@@ -57,7 +57,8 @@ def main(*, as_json: bool, keep: Path | None) -> None:
     with tempfile.TemporaryDirectory(prefix="murmura-") as name:  # a Unix socket needs a short path
         folder = (keep or Path(name)).absolute()
         case = write_case(folder, _LLAMA_60M)
-        planned, found = planned_samples_per_second(case), measure(folder, case)
+        planned = planned_samples_per_second(case)
+        found = measure(folder, case)
     found["plan_error"] = abs(planned / found["samples_per_second"] - 1)
     result = {key: round(value, 3) for key, value in found.items()}
     broken = broken_bounds(result)
@@ -70,7 +71,9 @@ def main(*, as_json: bool, keep: Path | None) -> None:
 
 def write_case(folder: Path, sizes: Mapping[str, Any]) -> Case:
     """Write a model without weights, a text, and the run file of `murmura new`."""
-    model, data, run_file = folder / "model", folder / "text.txt", folder / "run.toml"
+    model = folder / "model"
+    data = folder / "text.txt"
+    run_file = folder / "run.toml"
     symbols = ["</s>", *sorted(pre_tokenizers.ByteLevel.alphabet())]
     tokenizer = Tokenizer(models.BPE({symbol: index for index, symbol in enumerate(symbols)}, []))
     tokenizer.pre_tokenizer = pre_tokenizers.ByteLevel()

@@ -35,7 +35,9 @@ class Case:
 
 class Scenario:
     def __init__(self, folder: Path, case: Case, stack: ExitStack) -> None:
-        self._folder, self._case, self._stack = folder, case, stack
+        self._folder = folder
+        self._case = case
+        self._stack = stack
         self._nodes: dict[str, LocalNode] = {}
         self._invite = ""
 
@@ -96,7 +98,8 @@ class Scenario:
         return records.read_records(self._folder / f"{name}.jsonl")
 
     def _wait(self, name: str, find: Callable[[list[Record]], T | None]) -> T:
-        deadline_s, node = time.monotonic() + _TIMEOUT_S, self._nodes[name]
+        deadline_s = time.monotonic() + _TIMEOUT_S
+        node = self._nodes[name]
         while not (found := find(self._records(name))):
             if time.monotonic() > deadline_s or node.process.poll() is not None:
                 raise TimeoutError(f"the daemon {name} has not made progress: {node.tail()}")

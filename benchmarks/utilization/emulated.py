@@ -42,11 +42,14 @@ class Emulation:
     """Patches this process."""
 
     def __init__(self, file: Path, sample_s: float) -> None:
-        self._file, self._sample_s = file, sample_s
+        self._file = file
+        self._sample_s = sample_s
         self._direction = torch.randn(_PERIOD, generator=torch.Generator().manual_seed(0))
         self._noise = torch.Generator().manual_seed(os.getpid())
         self._cpu_s = defaultdict[str, float](float)
-        self._training_s, self._samples, self._version = 0.0, 0, 0
+        self._training_s = 0.0
+        self._samples = 0
+        self._version = 0
         self._callers: list[Caller] = []
 
     def install(self) -> None:
@@ -66,7 +69,8 @@ class Emulation:
         """Move the parameters as a noisy gradient would, within the step's time."""
         if not self._samples:
             self._record("first_step")
-        began_s, cpu_s = time.monotonic(), time.thread_time()
+        began_s = time.monotonic()
+        cpu_s = time.thread_time()
         gradient_s = len(batch.x) * self._sample_s
         gradient = self._direction + torch.randn(_PERIOD, generator=self._noise)
         rows: Tensor = learner.flat[: len(learner.flat) // _PERIOD * _PERIOD].view(-1, _PERIOD)
@@ -103,12 +107,18 @@ class Emulation:
             if service in (STATE_SERVICE, REPLAY_SERVICE)
         ]
         record = Record(
-            kind=kind, at_s=time.monotonic(), version=self._version, members=members, part=part,
-            training_s=self._training_s, samples=self._samples,
+            kind=kind,
+            at_s=time.monotonic(),
+            version=self._version,
+            members=members,
+            part=part,
+            training_s=self._training_s,
+            samples=self._samples,
             blocking_cpu_s=self._cpu_s["compute"] - self._cpu_s["emulated"],
             codec_cpu_s=self._cpu_s["codec"],
-            written_bytes=int(io["write_bytes"]), downloaded_bytes=sum(downloads),
-        )  # fmt: skip
+            written_bytes=int(io["write_bytes"]),
+            downloaded_bytes=sum(downloads),
+        )
         with self._file.open("a") as file:
             file.write(json.dumps(asdict(record)) + "\n")
 

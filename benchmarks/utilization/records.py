@@ -55,7 +55,8 @@ def steady_figures(
     rounds = [record for record in of_kind(records, "round") if record.at_s >= began_s + settle_s]
     if not rounds:
         return None
-    first, checkpoints = rounds[0], of_kind(records, "checkpoint")
+    first = rounds[0]
+    checkpoints = of_kind(records, "checkpoint")
     earlier = {record.part: record.at_s for record in checkpoints if record.at_s < first.at_s}
     later = {record.part: record.at_s for record in checkpoints[::-1] if record.at_s >= first.at_s}
     if not {"outer", "own"} <= earlier.keys() & later.keys():
@@ -64,8 +65,10 @@ def steady_figures(
     count = next((index for index, record in enumerate(rounds) if record.at_s > written_s), 0)
     if not count:
         return None
-    last, per_round = rounds[count], 1e8 / parameters / count
-    seconds, spacing_s = last.at_s - first.at_s, later["outer"] - earlier["outer"]
+    last = rounds[count]
+    per_round = 1e8 / parameters / count
+    seconds = last.at_s - first.at_s
+    spacing_s = later["outer"] - earlier["outer"]
     return {
         "utilization": (last.training_s - first.training_s) / seconds,
         "blocking_cpu_seconds_per_100m": (last.blocking_cpu_s - first.blocking_cpu_s) * per_round,

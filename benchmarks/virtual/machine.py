@@ -26,7 +26,8 @@ class VirtualThread:
     async def run_own(self, function: Callable[..., Any], *args: Any) -> Any:
         async with self._lock:
             result = function(*args)
-            owed_s, self.owed_s = self.owed_s, 0.0
+            owed_s = self.owed_s
+            self.owed_s = 0.0
             await trio.sleep(owed_s)
         return result
 

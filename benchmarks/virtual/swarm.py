@@ -91,17 +91,20 @@ class Swarm:
     def __init__(
         self, run: RunSpec, network: MemoryNetwork, nursery: trio.Nursery, folder: Path
     ) -> None:
-        self.run, self.network = run, network
+        self.run = run
+        self.network = network
         self.nodes: list[Node] = []
         self.latency_s = 0.005
-        self._nursery, self._folder = nursery, folder
+        self._nursery = nursery
+        self._folder = folder
         self._task = functools.cache(
             lambda path: open_task(run, path=path, kept_in=Path(tempfile.mkdtemp(dir=folder)))
         )
 
     async def add(self, machines: Mapping[int, Machine]) -> list[Node]:
         """Start a node for each number, which is the seed of its identity. The first ones found the run."""
-        founds, known = not self.nodes, len(self.nodes)
+        founds = not self.nodes
+        known = len(self.nodes)
         for number, machine in machines.items():
             node = cast("Node", await self._nursery.start(self._live, number, machine, founds))
             for other in self.nodes:
@@ -131,24 +134,38 @@ class Swarm:
         task: Task = self._task(machine.data)
         batches = task.batches(number, salt=b"%d" % number)
         learner = TimedLearner(self.run, task, batches, seed=self.run.seed, quota=task.quota)
-        learner.thread, learner.cost = VirtualThread(), machine.cost
+        learner.thread = VirtualThread()
+        learner.cost = machine.cost
         return learner
 
     async def _live(
         self, number: int, machine: Machine, founds: bool, *, task_status: trio.TaskStatus[Node]
     ) -> None:
-        run, signer, ledger = self.run, SeededSigner(number), _Accepted()
-        host, rng = self.network.join(signer.peer_id), random.Random(f"{run.seed}:{number}")
-        guard, rates = Guard(), Rates(upload_bytes_per_s=machine.upload_bytes_s)
+        run = self.run
+        signer = SeededSigner(number)
+        ledger = _Accepted()
+        host = self.network.join(signer.peer_id)
+        rng = random.Random(f"{run.seed}:{number}")
+        guard = Guard()
+        rates = Rates(upload_bytes_per_s=machine.upload_bytes_s)
         shared: dict[str, Any] = {"run_key": None, "guard": guard, "rates": rates}
         unused: dict[str, Any] = dict.fromkeys(
             ("directory", "lifecycle", "checkpoints", "founding")
         )
         context = RunContext(
-            run=run, signer=signer, verify=verify_signature, host=host, options=NodeOptions(),
-            folder=self._folder, refuses_work=lambda: None, rng=rng, unix_s=trio.current_time,
-            contributions=ledger, **shared, **unused,
-        )  # fmt: skip
+            run=run,
+            signer=signer,
+            verify=verify_signature,
+            host=host,
+            options=NodeOptions(),
+            folder=self._folder,
+            refuses_work=lambda: None,
+            rng=rng,
+            unix_s=trio.current_time,
+            contributions=ledger,
+            **shared,
+            **unused,
+        )
         learner = self._learner(number, machine)
         parts = choose_parts(learner, run, context.me)
         replica = parts.replica
@@ -157,16 +174,27 @@ class Swarm:
         caller = Caller(host, hello=Hello(run=run.run_id), limits=_LIMITS, **shared)
         resources = Resources(caller, cast("Any", learner.thread), cast("Any", VirtualThread()))
         hooks = CollectiveHooks(
-            trained=_ignore, evaluated=_ignore, look=_ignore, left=_ignore,
-            averaged=trio.lowlevel.checkpoint, finished=trio.lowlevel.checkpoint,
-        )  # fmt: skip
+            trained=_ignore,
+            evaluated=_ignore,
+            look=_ignore,
+            left=_ignore,
+            averaged=trio.lowlevel.checkpoint,
+            finished=trio.lowlevel.checkpoint,
+        )
         kept = bool(machine.restore)
         peer = open_peer(context, resources, parts, hooks, founds=founds, kept=kept)
         async with trio.open_nursery() as nursery:
             node = Node(
-                context.me, peer, replica, learner, peer.averager, guard, rates, ledger.totals,
+                context.me,
+                peer,
+                replica,
+                learner,
+                peer.averager,
+                guard,
+                rates,
+                ledger.totals,
                 nursery.cancel_scope,
-            )  # fmt: skip
+            )
             machine.prepare(node)
             await nursery.start(caller.run)
             await Endpoints(host, run.run_id, limits=_LIMITS, **shared).open(peer.wire())

@@ -37,8 +37,11 @@ def main() -> int:
     options = parser.parse_args()
     if options.replay is not None:
         return _replay(options.replay)
-    started_s, seeds = time.monotonic(), range(options.first, options.first + options.seeds)
-    failures, counts, failed = Counter[str](), Counter[str](), {}
+    started_s = time.monotonic()
+    seeds = range(options.first, options.first + options.seeds)
+    failures = Counter[str]()
+    counts = Counter[str]()
+    failed = {}
     with tempfile.TemporaryDirectory() as files, ProcessPoolExecutor(options.jobs) as pool:
         weeks = pool.map(functools.partial(_play_quietly, Path(files)), seeds)
         for seed, findings in zip(seeds, weeks, strict=True):

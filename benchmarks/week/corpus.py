@@ -51,7 +51,8 @@ def sharded_run(folder: Path, *, context: int, tokens: int) -> tuple[RunSpec, Pa
 
 def _lines(shard: int, count: int) -> Iterator[str]:
     alphabet = _ALPHABETS[shard % len(_ALPHABETS)]
-    language, rng = random.Random(alphabet), random.Random(shard)
+    language = random.Random(alphabet)
+    rng = random.Random(shard)
     words = ["".join(language.choices(alphabet, k=_WORD_BYTES)) for _ in range(12)]
     for _ in range(count):
         yield json.dumps({"text": " ".join(rng.choices(words, k=_DOCUMENT_WORDS))}) + "\n"

@@ -38,10 +38,13 @@ class Lineages:
 
     def abandoned(self, old: bytes, new: bytes, peer: PeerID, first_step: int) -> tuple[int, int]:
         """Return the rounds and the steps that a peer took part in, and that `new` lacks."""
-        kept, rounds, steps = set(self.rounds_to(new)), 0, 0
+        kept = set(self.rounds_to(new))
+        rounds = 0
+        steps = 0
         for each in self.rounds_to(old):
             if each not in kept and member_name(peer) in each.members:
                 parent = self._rounds.get(each.parent)
                 since = parent.version if parent else first_step
-                rounds, steps = rounds + 1, steps + each.version - since
+                rounds = rounds + 1
+                steps = steps + each.version - since
         return rounds, steps

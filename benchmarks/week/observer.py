@@ -102,7 +102,8 @@ class Observer:
         self._seen.setdefault(volunteer, _Seen()).saved = version
 
     def adopted(self, volunteer: Volunteer, version: int, old: History, new: History) -> None:
-        lineages, now_s = volunteer.world.lineages, trio.current_time()
+        lineages = volunteer.world.lineages
+        now_s = trio.current_time()
         first_step = volunteer.run.origin.step
         rounds, steps = lineages.abandoned(old.hashes[0], new.hashes[0], volunteer.me, first_step)
         self.note("adoptions", f"{volunteer}: {old.version} -> {new.version}, leaving {steps}")
@@ -114,12 +115,15 @@ class Observer:
             self._unreported.append((now_s, volunteer, volunteer.lives, version, steps))
 
     def _check_resumed(self, volunteer: Volunteer, seen: _Seen) -> None:
-        now_s, version, rewinds = trio.current_time(), volunteer.version, _rewinds(volunteer)
+        now_s = trio.current_time()
+        version = volunteer.version
+        rewinds = _rewinds(volunteer)
         if seen.lifecycle != volunteer.lives:
             saved = min(seen.saved, volunteer.run.training.steps)
             if rewinds == seen.rewinds and version < saved - _round_steps(volunteer):
                 self.fail("silent_losses", f"{volunteer} had step {saved} and resumed at {version}")
-            seen.lifecycle, seen.rewinds = volunteer.lives, rewinds
+            seen.lifecycle = volunteer.lives
+            seen.rewinds = rewinds
             # It may have adopted a state already, which a full disk has refused.
             seen.saved = min(saved, version) if volunteer.has_full_disk else version
             seen.versions.clear()
@@ -144,7 +148,8 @@ class Observer:
             self._unreported.remove(loss)
 
     def _check_groups(self) -> None:
-        now_s, groups = trio.current_time(), {}
+        now_s = trio.current_time()
+        groups = {}
         for group in self._connected():
             furthest = max(group, key=lambda volunteer: volunteer.version)
             lives = frozenset((volunteer, volunteer.lives) for volunteer in group)
@@ -166,11 +171,13 @@ class Observer:
                 self.fail("silent_losses", f"{furthest} had step {step}, and was outvoted")
             return
         for volunteer in group:
-            replica, progress = volunteer.replica, volunteer.mode.progress()
+            replica = volunteer.replica
+            progress = volunteer.mode.progress()
             assert replica is not None
             if volunteer.version >= least or progress.role == "standby":
                 continue
-            lineage_hash, lineages = replica.histories[0].hashes[0], volunteer.world.lineages
+            lineage_hash = replica.histories[0].hashes[0]
+            lineages = volunteer.world.lineages
             replicas = (other.me for other in group if other.version >= least)
             is_known = any(lineages.has_member(lineage_hash, peer) for peer in replicas)
             if furthest.version >= least and not is_known:
@@ -196,11 +203,13 @@ class Observer:
     # --- status is true ---
 
     def _check_status(self, volunteer: Volunteer, seen: _Seen) -> None:
-        now_s, progress = trio.current_time(), volunteer.mode.progress()
+        now_s = trio.current_time()
+        progress = volunteer.mode.progress()
         problem = volunteer.health_problem()
         is_idle = progress.resting or progress.step == progress.steps
         if is_idle or progress.step != seen.step:
-            seen.step, seen.active_s = progress.step, now_s
+            seen.step = progress.step
+            seen.active_s = now_s
         idle_s = now_s - max(seen.active_s, volunteer.trained_s)
         untrue = ""
         if problem and now_s - volunteer.trained_s < GRACE_S - LOOK_S:
@@ -247,7 +256,8 @@ def _sides(volunteers: Sequence[Volunteer]) -> list[list[Volunteer]]:
 
 def _round_steps(volunteer: Volunteer) -> int:
     """Return the length of a round, at most."""
-    spec, steps = volunteer.run.settings(CollectiveSpec), volunteer.run.training.steps
+    spec = volunteer.run.settings(CollectiveSpec)
+    steps = volunteer.run.training.steps
     return math.ceil(steps / ROUNDS_MIN) if spec.recipe else spec.local_steps
 
 

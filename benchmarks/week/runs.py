@@ -74,7 +74,8 @@ def _for_a_week(run: RunSpec) -> RunSpec:
 
 def _write_text(folder: Path, member: int) -> Path:
     """All members have one language. A third of each text uses the member's favourite words."""
-    language, rng = random.Random(0), random.Random(member)
+    language = random.Random(0)
+    rng = random.Random(member)
     syllables = ["".join(pair) for pair in itertools.product("bdgklmnprst", "aeiou")]
     words = ["".join(language.choices(syllables, k=language.randint(1, 3))) for _ in range(60)]
     words += rng.sample(words, 6) * 5

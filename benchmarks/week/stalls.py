@@ -21,7 +21,9 @@ class Stalls:
 
     def standing_still(self, sides: Sequence[Sequence[Volunteer]]) -> Iterator[Sequence[Volunteer]]:
         """Yield the sides of a partition on which nothing has changed or been trained for long."""
-        now_s, before, self._since_s = trio.current_time(), self._since_s, {}
+        now_s = trio.current_time()
+        before = self._since_s
+        self._since_s = {}
         for side in sides:
             state = frozenset((v, v.lives, v.version, _could_train(v, side)) for v in side)
             since_s = max(before.get(state, now_s), *(v.trained_s for v in side))

@@ -34,7 +34,8 @@ class Supply:
         self.shards = ShardSupply(node, node.run, cast("Any", SimpleNamespace(is_reached=_never)))
 
     async def run(self, limits: Limits, is_paused: bool) -> None:
-        node, run_id = self._node, self._node.run.run_id
+        node = self._node
+        run_id = self._node.run.run_id
         shared = {"guard": node.guard, "rates": Rates(), "run_key": None, "limits": limits}
         node.caller = Caller(node.host, hello=Hello(run=run_id), **shared)
         endpoints = Endpoints(node.host, run_id, **shared)

@@ -79,7 +79,10 @@ class Volunteer:
         *,
         adopted: Callable[[Volunteer, int, History, History], None] = lambda *_: None,
     ) -> None:
-        self.world, self.number, self.cost, self.adopted = world, number, cost, adopted
+        self.world = world
+        self.number = number
+        self.cost = cost
+        self.adopted = adopted
         self.signer = SeededSigner(1000 * world.setting.run.seed + number)
         self.me = self.signer.peer_id
         run = world.setting.run
@@ -87,7 +90,9 @@ class Volunteer:
         self.store.folder.mkdir(parents=True)
         self.chain = self.store.newest()
         """The newest amendments that it has. Those in `active` are in force."""
-        self.guard, self.lives, self.is_online = Guard(), 0, False
+        self.guard = Guard()
+        self.lives = 0
+        self.is_online = False
         self.trained_s = -math.inf
         """When it last completed a step."""
         self.is_paused = False
@@ -123,13 +128,15 @@ class Volunteer:
     def start(self, *, paused: bool = False) -> None:
         world = self.world
         self.lives += 1
-        self.is_online, self.is_paused = not paused, paused
+        self.is_online = not paused
+        self.is_paused = paused
         self.store.enter_scheduled()
         self.active = self.store.active()
         self.run, self.health = self.active.run, Health()
         self.checkpoints = Checkpoints(CONFIG, self.store.folder, self.run.run_id)
         self._directory = PartitionedDirectory(world, self.signer)
-        self._scope, self._ended = trio.CancelScope(), trio.Event()
+        self._scope = trio.CancelScope()
+        self._ended = trio.Event()
         self._compute = SimulatedThread()
         self._begun = Begun(self.run, self.store.folder, self._directory)
         self._node = self._new_node()
@@ -226,7 +233,9 @@ class Volunteer:
         return is_chosen and self._begun.begin_here()
 
     async def _live(self, context: RunContext) -> None:
-        mode, ended, phase = self.mode, self._ended, self.run.phase_id
+        mode = self.mode
+        ended = self._ended
+        phase = self.run.phase_id
         shared: dict[str, Any] = {"guard": self.guard, "rates": context.rates, "run_key": None}
         caller = Caller(context.host, hello=Hello(run=phase), limits=mode.limits, **shared)
         resources = Resources(caller, cast("Any", self._compute), cast("Any", SimulatedThread()))
@@ -255,12 +264,15 @@ class _Mode(CollectiveMode):
 
     def _build_learner(self, task: Task, batches: Batches, *_: Any) -> Learner:
         learner = _Learner(self._run, task, batches, seed=self._seed, quota=task.quota)
-        learner.thread, learner.cost = self._volunteer._compute, self._volunteer.cost
+        learner.thread = self._volunteer._compute
+        learner.cost = self._volunteer.cost
         return learner
 
     async def _open_model(self, learner: Learner, resources: Resources) -> Replica:
-        replica, volunteer = await super()._open_model(learner, resources), self._volunteer
-        apply, adopt = replica.apply, replica.adopt
+        replica = await super()._open_model(learner, resources)
+        volunteer = self._volunteer
+        apply = replica.apply
+        adopt = replica.adopt
 
         def applying(fragment: int, mean: Any, history: History, **options: Any) -> None:
             apply(fragment, mean, history, **options)
@@ -268,7 +280,8 @@ class _Mode(CollectiveMode):
                 volunteer.world.lineages.add(history)
 
         def adopting(fragment: int, state: Any, history: History, **options: Any) -> None:
-            version, old = replica.version, replica.histories[fragment]
+            version = replica.version
+            old = replica.histories[fragment]
             adopt(fragment, state, history, **options)
             if fragment == 0:
                 volunteer.adopted(volunteer, version, old, history)
@@ -287,7 +300,9 @@ class _Learner(TimedLearner):
 
 
 class SimulatedThread(VirtualThread):
-    device, spare_bytes, speedups = "cpu", None, NO_SPEEDUPS
+    device = "cpu"
+    spare_bytes = None
+    speedups = NO_SPEEDUPS
 
     def __init__(self) -> None:
         super().__init__()

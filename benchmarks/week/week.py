@@ -62,21 +62,31 @@ def in_world(setting: Setting, script: Callable[[World], Awaitable[T]]) -> T:
 
 class Week:
     def __init__(self, world: World, kind: str, rng: random.Random) -> None:
-        self._world, self._kind, self._rng = world, kind, rng
+        self._world = world
+        self._kind = kind
+        self._rng = rng
         self._volunteers: list[Volunteer] = []
         self._observer = Observer(self._volunteers)
         self._acting = trio.Lock()
 
     async def play(self, mishaps: int) -> Findings:
-        rng, nursery = self._rng, self._world.nursery
+        rng = self._rng
+        nursery = self._world.nursery
         nursery.start_soon(self._observer.run)
         nursery.start_soon(self._spread_amendments)
         for _ in range(3):
             await self._join()
         actions = {
-            self._leave: 2, self._leave_one_behind: 1, self._return: 3, self._change_shift: 1,
-            self._outrun: 2, self._partition: 2, self._heal: 2, self._join: 2, self._amend: 2,
-        }  # fmt: skip
+            self._leave: 2,
+            self._leave_one_behind: 1,
+            self._return: 3,
+            self._change_shift: 1,
+            self._outrun: 2,
+            self._partition: 2,
+            self._heal: 2,
+            self._join: 2,
+            self._amend: 2,
+        }
         events = rng.choices(list(actions), list(actions.values()), k=_EVENTS)
         unlucky = [self._pause, self._fill_disk, self._arrive_while_all_are_away]
         if self._world.setting.corpus:
@@ -97,7 +107,8 @@ class Week:
             self._repair()
             while self._offline():
                 await self._return()
-        volunteers, observer = self._volunteers, self._observer
+        volunteers = self._volunteers
+        observer = self._observer
 
         def have_finished() -> bool:
             newest = volunteers[0].chain.rank
@@ -126,7 +137,8 @@ class Week:
 
     async def _join(self) -> None:
         """A new volunteer needs a member that gives it the run, and is on that member's side."""
-        number, rng = len(self._volunteers), self._rng
+        number = len(self._volunteers)
+        rng = self._rng
         hosts = (self._online() or [each for each in self._volunteers if each.is_paused])[:1]
         if number >= MEMBERS_MAX or (number and not hosts):
             return
@@ -280,10 +292,12 @@ class Week:
 
     async def _amend(self) -> None:
         """The owner uses the founder's node, whatever state that is in."""
-        owner, rng = self._volunteers[0], self._rng
+        owner = self._volunteers[0]
+        rng = self._rng
         if owner.has_full_disk:
             return
-        chain, longer = owner.chain, NewLength(24, is_added=True)
+        chain = owner.chain
+        longer = NewLength(24, is_added=True)
         request = rng.choice(
             (
                 Request(length=longer),
@@ -293,9 +307,13 @@ class Week:
             )
         )
         drafter = Drafter(
-            store=owner.store, chain=chain, me=owner.me, members=frozenset(), say=lambda _: None,
+            store=owner.store,
+            chain=chain,
+            me=owner.me,
+            members=frozenset(),
+            say=lambda _: None,
             daemon=await _daemon_of(owner, best=bool(request.rewind)) if owner.is_online else None,
-        )  # fmt: skip
+        )
         try:
             amendment = drafter.draft(request)
         except NodeError as error:
@@ -333,7 +351,8 @@ def _pass_on(giver: Volunteer, taker: Volunteer) -> None:
 
 async def _daemon_of(owner: Volunteer, *, best: bool) -> Callable[..., Any]:
     """Return the answers of a running node. Drafting cannot await, so the export comes first."""
-    exported, facts = owner.store.folder / f"exported{PARAMETERS_SUFFIX}", None
+    exported = owner.store.folder / f"exported{PARAMETERS_SUFFIX}"
+    facts = None
     try:
         facts = await owner.mode.export(exported, {"best": best})
     except ExportRefusedError as error:

@@ -63,9 +63,11 @@ def table(path: str, shape: type, seen: set[type]) -> Iterator[str]:
     hints = get_type_hints(shape, include_extras=True)
     yield _heading(path, hints.get("kind"))
     yield inspect.cleandoc(shape.__doc__ or "")
-    subtables, entries = [], []
+    subtables = []
+    entries = []
     for field in dataclasses.fields(shape):
-        hint, key = hints[field.name], f"{path}.{field.name}".lstrip(".")
+        hint = hints[field.name]
+        key = f"{path}.{field.name}".lstrip(".")
         if field.name == "kind" and get_origin(hint) is Literal:
             continue
         shapes = [item for item in _alternatives(hint) if dataclasses.is_dataclass(item)]
@@ -100,7 +102,8 @@ def _alternatives(hint: Any) -> list[Any]:
 
 
 def _type(hint: Any) -> str:
-    origin, arguments = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    arguments = get_args(hint)
     if origin is Annotated:
         return ", ".join([_type(arguments[0]), *map(_bounds, arguments[1:])])
     if origin is Literal:

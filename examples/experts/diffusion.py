@@ -19,7 +19,8 @@ from torch import nn
 
 def noised(images):
     """Return noisy images, their times (0 is clean and 1 is noise), and the flow to predict."""
-    noise, t = torch.randn_like(images), torch.rand(len(images), 1)
+    noise = torch.randn_like(images)
+    t = torch.rand(len(images), 1)
     return images.lerp(noise, t), t, noise - images
 
 
@@ -28,7 +29,8 @@ class Expert(nn.Module):
 
     def __init__(self, images, steps=600):
         super().__init__()
-        self.count, self.mean = len(images), images.mean(0)
+        self.count = len(images)
+        self.mean = images.mean(0)
         variances, self.axes = torch.linalg.eigh(images.T.cov())
         self.variances = variances.clamp(min=0) + 0.05
         self.layers = nn.Sequential(nn.Linear(65, 256), nn.SiLU(), nn.Linear(256, 64))

@@ -28,7 +28,8 @@ def distil(library, samples, steps=400, rate=2e-3):
     """Return an expert that starts as the mean of all. A sample is a tensor of tokens."""
     (merged,) = merge_nearest(library.experts(), 1)
     adapters = {name: t.clone().requires_grad_() for name, t in merged.adapters.items()}
-    optimizer, module = torch.optim.Adam(adapters.values(), lr=rate), library.model.module
+    optimizer = torch.optim.Adam(adapters.values(), lr=rate)
+    module = library.model.module
     lessons = [(sample[None], library.choose(sample.tolist())) for sample in samples]
     for tokens, teacher in tqdm(random.Random(0).choices(lessons, k=steps), disable=None):
         with library.using(teacher):

@@ -18,7 +18,8 @@ class Flag(murmura.OuterMethod):
         rows = torch.stack(proposals)  # (peers, size)
         if len(rows) < 4:  # too few to tell which disagree
             return None
-        directions, trust = F.normalize(rows, dim=1), torch.ones(len(rows))
+        directions = F.normalize(rows, dim=1)
+        trust = torch.ones(len(rows))
         for _ in range(ITERATIONS):  # iteratively reweighted least squares
             basis = torch.linalg.svd(trust[:, None] * directions, full_matrices=False).Vh
             basis = basis[: len(rows) // 4]  # (rank, size)

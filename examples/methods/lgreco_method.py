@@ -83,8 +83,10 @@ class MixedWidths(murmura.BlockCodec):
         return planes, TensorSpec("bfloat16", (len(widths),))
 
     def encode(self, values):
-        widths, blocks = self._widths_of(len(values)), in_blocks(values)
-        scales, top = blocks.abs().amax(1).bfloat16(), self._top_levels(widths)
+        widths = self._widths_of(len(values))
+        blocks = in_blocks(values)
+        scales = blocks.abs().amax(1).bfloat16()
+        top = self._top_levels(widths)
         shares = (blocks / scales[:, None]).nan_to_num_(0.0).clamp_(-1, 1)
         generator = torch.Generator().manual_seed(zlib.crc32(bytes_of(blocks.view(-1))))
         levels = (shares + 1) / 2 * top + torch.rand(blocks.shape, generator=generator)
@@ -93,7 +95,8 @@ class MixedWidths(murmura.BlockCodec):
         return to_wire(torch.from_numpy(packed)), to_wire(scales)
 
     def decode(self, tensors, elements):
-        (packed, scales), widths = map(from_wire, tensors), self._widths_of(elements)
+        packed, scales = map(from_wire, tensors)
+        widths = self._widths_of(elements)
         bits = np.zeros((len(widths), len(PLANES), BLOCK), dtype=np.uint8)
         bits[widths[:, None] > PLANES] = np.unpackbits(packed.numpy(), axis=1)
         levels = torch.from_numpy((bits << PLANES[:, None]).sum(1, dtype=np.uint8)).float()

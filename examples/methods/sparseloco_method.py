@@ -39,7 +39,8 @@ class TopK(murmura.BlockCodec):
 
     def __init__(self, kept=KEPT, value_bits=2):
         self.name = f"top{kept}x{value_bits}"
-        self._kept, self._value_bits = kept, value_bits
+        self._kept = kept
+        self._value_bits = value_bits
         self._top_level = (1 << (value_bits - 1)) - 1
         self._low_bits = (BLOCK // kept).bit_length() - 1
         self._unary_bits = kept + (BLOCK >> self._low_bits) - 1
@@ -71,7 +72,8 @@ class TopK(murmura.BlockCodec):
     def decode(self, tensors, elements):
         packed, scales = map(from_wire, tensors)
         bits = torch.from_numpy(np.unpackbits(packed.numpy(), axis=1, count=self._code_bits))
-        unary, binary = bits[:, : self._unary_bits], bits[:, self._unary_bits :]
+        unary = bits[:, : self._unary_bits]
+        binary = bits[:, self._unary_bits :]
         if (unary.sum(1) != self._kept).any():
             raise RemoteProtocolError(f"a sparse block does not have {self._kept} positions")
         fields = (binary.reshape(len(bits), self._kept, -1) << self._shifts).sum(2)
@@ -105,7 +107,8 @@ class SparseLoCo(murmura.OuterMethod):
     def __init__(self, spec, fragments, parameters):
         super().__init__(spec, fragments, parameters)
         self.residual = zeros_like(self.parameters)
-        self._gradients, self._means = {}, {}
+        self._gradients = {}
+        self._means = {}
 
     def private(self):
         return {"residual": self.residual}
@@ -124,7 +127,8 @@ class SparseLoCo(murmura.OuterMethod):
         M peers send up to M times as many values as one. Dividing by the root of M keeps the result
         as long as one proposal, which the defences and `plain_rate` expect.
         """
-        rows, shares = torch.stack(proposals), torch.tensor(weights)
+        rows = torch.stack(proposals)
+        shares = torch.tensor(weights)
         senders = (shares @ (rows != 0).float()).clamp_(min=1 / len(rows))
         return (shares @ rows).div_(senders).mul_(shares.norm())
 

@@ -89,7 +89,9 @@ class Drafter:
     standings: tuple[Standing, ...] = ()
 
     def draft(self, request: Request) -> Amendment:
-        access, phase, continues = self._access(request), self._phase(request), False
+        access = self._access(request)
+        phase = self._phase(request)
+        continues = False
         if phase is not None and self.chain.run.shares_steps:
             phase, continues = self._with_start(phase, request.rewind)
         amendment = Amendment(
@@ -126,7 +128,8 @@ class Drafter:
         return Access(allowlist=listed, banned=tuple(sorted(banned)))
 
     def _phase(self, request: Request) -> Phase | None:
-        chain, run = self.chain, self.chain.run
+        chain = self.chain
+        run = self.chain.run
         if request.rewind is not None and not run.shares_steps:
             raise ConfigError(
                 f"a {run.mode} run cannot be rewound: its peers count their own steps"
@@ -136,7 +139,8 @@ class Drafter:
         if request.data:
             data, context = self._survey(run, request)
             if data != run.data or context != old.context:
-                phase, run = replace(phase, data=data, context=context), replace(run, data=data)
+                phase = replace(phase, data=data, context=context)
+                run = replace(run, data=data)
         if request.length is not None:
             phase = replace(phase, steps=request.length.steps_of(run))
         if phase == old and request.rewind is None:
@@ -223,19 +227,15 @@ class Drafter:
                 f"the data of this run, of the kind {run.data.kind!r}, cannot be replaced"
             )
         model = run.model if isinstance(run.model, HuggingFaceSpec) else None
-        limit, report, old = (
-            request.context or int(getattr(run.model, "context", 0)),
-            Report(),
-            run.data,
-        )
+        limit = request.context or int(getattr(run.model, "context", 0))
+        report = Report()
+        old = run.data
         try:
             found = survey(
-                *(
-                    replace(old, pattern=request.data),
-                    model,
-                    Limits(conversation=limit, text=limit),
-                    report,
-                ),
+                replace(old, pattern=request.data),
+                model,
+                Limits(conversation=limit, text=limit),
+                report,
                 held_out=old.held_out,
                 keep_split=True,
                 chat_template=old.chat is None or old.chat.template != "bare",
@@ -253,7 +253,8 @@ class Drafter:
         return replace(found.data, pattern=""), None if is_original else found.context
 
     def _changes(self, amendment: Amendment, request: Request) -> Iterator[str]:
-        run, phase = self.chain.run, amendment.phase
+        run = self.chain.run
+        phase = amendment.phase
         if phase is not None:
             if request.rewind is not None:
                 yield f"rewind to step {phase.step}"

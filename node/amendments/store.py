@@ -93,7 +93,8 @@ class Store:
 
     def _archive(self, old: Chain, new: Chain) -> None:
         """Move away what the new phase must not resume from. The best model stays if it is comparable."""
-        run, checkpoints = new.run, self.folder / FOLDER
+        run = new.run
+        checkpoints = self.folder / FOLDER
         archive = self.folder / EARLIER / _name_of(old)
         same_data = (run.data, run.model) == (old.run.data, old.run.model)
         until = new.shared_until(old) if same_data else None

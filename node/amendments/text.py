@@ -21,7 +21,8 @@ def stage_own_text(store: Store, data: ExamplesSpec, place: str) -> None:
 
 def with_amended_text(config: NodeConfig, store: Store) -> NodeConfig:
     """Point the settings at the stored text, if an amendment has replaced the run's data."""
-    phase, folder = store.active().phase, store.folder
+    phase = store.active().phase
+    folder = store.folder
     if phase is None or phase.data is None:
         return config
     if (folder / OWN_TEXT).exists():

@@ -57,7 +57,8 @@ def _write_stored(path: Path, store: Store, *, best: bool) -> int:
     from murmura.node.export.best import export_best  # these load torch
     from murmura.node.export.checkpoints import export_checkpoints
 
-    run, folder = store.active().run, store.folder / FOLDER
+    run = store.active().run
+    folder = store.folder / FOLDER
     found, refused = scan(folder, run.run_id)
     if not (found or refused or best) and run.amendment is not None:
         return run.first_step and _write_step(path, store, None, run.first_step)
@@ -82,7 +83,8 @@ def _write_step(path: Path, store: Store, daemon: Daemon | None, step: int) -> i
     from murmura.node.export.best import export_best
     from murmura.node.export.checkpoints import export_checkpoints
 
-    chain, known = store.active(), set()
+    chain = store.active()
+    known = set()
     run = chain.run
     abandoned = abandoned_checkpoints(store.folder, run.run_id)
     known |= {checkpoint.manifest.version for checkpoint in abandoned}

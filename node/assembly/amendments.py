@@ -52,7 +52,8 @@ class Amendments:
     name = SERVICE
 
     def __init__(self, node: Node) -> None:
-        membership, self._host = node.membership, node.allowlist.host
+        membership = node.membership
+        self._host = node.allowlist.host
         assert membership.original is not None
         self._node = node
         self._store = Store(membership.folder, membership.original)
@@ -136,7 +137,8 @@ class Amendments:
             self._perform(effect)
 
     def _perform(self, effect: Effect) -> None:
-        node, nursery = self._node, self._nursery
+        node = self._node
+        nursery = self._nursery
         match effect:
             case Send(peer, message):
                 if nursery is not None and (peer, message) not in self._sending:

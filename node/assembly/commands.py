@@ -276,7 +276,8 @@ class _Commands:
 
     async def gather(self, params: Params) -> dict[str, Any]:
         """Download other members' checkpoints of a step into a directory."""
-        step, into = params.get("step"), Path(str(params.get("into")))
+        step = params.get("step")
+        into = Path(str(params.get("into")))
         if not isinstance(step, int) or not into.is_absolute():
             raise ControlError("bad-params", "gather needs a step and an absolute path")
         await self._amendments.gathering.gather(str(params.get("phase")), step, into)

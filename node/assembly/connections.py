@@ -43,10 +43,13 @@ class Connections:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Check addresses and ping peers until cancelled."""
         task_status.started()
-        here, asleep_s, checked_s = own_addresses(), slept_s(), trio.current_time()
+        here = own_addresses()
+        asleep_s = slept_s()
+        checked_s = trio.current_time()
         while True:
             await trio.sleep(LOOK_EVERY_S)
-            now, now_asleep_s = own_addresses(), slept_s()
+            now = own_addresses()
+            now_asleep_s = slept_s()
             if now != here:
                 log.info("this machine's addresses changed: %s", ", ".join(now) or "none")
             elif now_asleep_s - asleep_s > SLEPT_S:
@@ -57,7 +60,9 @@ class Connections:
                 checked_s = trio.current_time()
                 continue
             await self.replace_dead()
-            here, asleep_s, checked_s = now, now_asleep_s, trio.current_time()
+            here = now
+            asleep_s = now_asleep_s
+            checked_s = trio.current_time()
 
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""

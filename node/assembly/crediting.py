@@ -119,7 +119,8 @@ class Crediting:
         state = self._node.ledger.state()
         if state == self._saved:
             return
-        folder, history = self._node.membership.folder, self._node.ledger.history()
+        folder = self._node.membership.folder
+        history = self._node.ledger.history()
         try:
             await trio.to_thread.run_sync(write_history, folder, history)
             await trio.to_thread.run_sync(write_ledger, folder, state)
@@ -127,17 +128,22 @@ class Crediting:
             log.warning("contributions not saved: reason=%s", error.reason)
             self._problem = error.reason
         else:
-            self._saved, self._problem = state, None
+            self._saved = state
+            self._problem = None
 
     async def _keep_asking(self) -> None:
         """Ask often after the membership or the lineage changes or the run finishes, and then back off."""
-        before, pause_s, due_s = None, _TICK_S, 0.0
+        before = None
+        pause_s = _TICK_S
+        due_s = 0.0
         while True:
             await trio.sleep(_TICK_S)
             progress = self._node.progress()
             now = (progress.in_run, progress.peers, progress.finished, self._node.ledger.switches)
             if now != before:
-                before, pause_s, due_s = now, _TICK_S, 0.0
+                before = now
+                pause_s = _TICK_S
+                due_s = 0.0
             if progress.step is not None and trio.current_time() >= due_s:
                 await ask_members(self._node)
                 pause_s = min(_ASK_EVERY_S, 2 * pause_s)

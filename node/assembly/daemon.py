@@ -151,7 +151,8 @@ def prepared(
     effective: Effective, *, run: RunSpec | None = None, new_epoch: bool = False
 ) -> Iterator[Startup]:
     """Create directories, lock, load identity and run; unlink the socket on exit. Raises NodeError."""
-    config, paths = effective.config, effective.paths
+    config = effective.config
+    paths = effective.paths
     if config.tensorboard_dir:
         require_tensorboard()
     paths.prepare()
@@ -175,7 +176,8 @@ def prepared(
 
 def _amended(startup: Startup) -> Startup:
     """Apply the run's stored amendments. Raises NodeError."""
-    membership, effective = startup.membership, startup.effective
+    membership = startup.membership
+    effective = startup.effective
     if membership.spec is None or not membership.spec.security.owner_key:
         return startup
     store = Store(membership.folder, membership.spec)
@@ -201,7 +203,8 @@ async def serve(
       build_services: called in a thread once the run is known; it may load torch.
     """
     supervisor = supervisor or Supervisor()
-    config, paths = startup.effective.config, startup.effective.paths
+    config = startup.effective.config
+    paths = startup.effective.paths
     lifecycle = NodeLifecycle(
         isolated_after_s=config.isolated_after_s,
         first=startup.membership.first,
@@ -267,7 +270,8 @@ async def _serve_http(node: Node, *, task_status: Any = trio.TASK_STATUS_IGNORED
 def assemble(
     startup: Startup, lifecycle: NodeLifecycle, network: Network, rng: random.Random
 ) -> Node:
-    config, membership = startup.effective.config, startup.membership
+    config = startup.effective.config
+    membership = startup.membership
     guard = Guard()
     rates = Rates(
         upload_bytes_per_s=_bytes_per_s(config.upload_mbit_s),

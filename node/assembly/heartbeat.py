@@ -43,7 +43,8 @@ async def watch_health(node: Node) -> None:
         if holder_looks == _HOLDER_LOOKS:
             log.warning("waiting for %s", progress.waiting_for)
         node.pace.take(trio.current_time() - node.started_s, progress)
-        is_loading, chunks = progress.step is None and chunks_done() != chunks, chunks_done()
+        is_loading = progress.step is None and chunks_done() != chunks
+        chunks = chunks_done()
         if node.trains:
             facts = Facts(
                 step=progress.step,

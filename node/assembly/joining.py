@@ -249,7 +249,8 @@ class Joining:
 
     async def _count_peers(self) -> None:
         """Report how many connections there are, for the isolation clock."""
-        node, lifecycle = self._node, self._node.lifecycle
+        node = self._node
+        lifecycle = self._node.lifecycle
         met: set[PeerID] = set()
         while True:
             connected = set(await node.host.peers())

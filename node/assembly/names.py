@@ -29,7 +29,8 @@ class Names:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Publish and collect names until cancelled."""
         task_status.started()
-        node, pause_s = self._node, LOOK_FIRST_S
+        node = self._node
+        pause_s = LOOK_FIRST_S
         if node.config.name:
             await node.directory.announce(self._key, name_bytes(node.config.name), LIFETIME_S)
         while True:

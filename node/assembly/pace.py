@@ -36,7 +36,8 @@ class Pace:
 
     def restore(self, records: Iterable[Record]) -> None:
         """Replace the curves with stored records."""
-        self.history, self._point = History(POINT_EVERY_S), None
+        self.history = History(POINT_EVERY_S)
+        self._point = None
         for r in records:
             self._point = Point(
                 r.at_s,
@@ -79,7 +80,8 @@ class Pace:
         return progress.step > last.step
 
     def _left_s(self, at_s: float, progress: Progress) -> float | None:
-        step, seen = progress.step, self._seen
+        step = progress.step
+        seen = self._seen
         if step is None or progress.steps is None:
             return None
         if seen and step < seen[-1][1]:

@@ -43,7 +43,9 @@ class PhaseFiles:
 
     async def offer(self, chain: Chain) -> None:
         """Offer the active phase's files to members. The operator's own text needs consent."""
-        node, folder, phase = self._node, self._store.folder, chain.phase
+        node = self._node
+        folder = self._store.folder
+        phase = chain.phase
         if phase is None:
             return
         if node.config.host or node.config.train:
@@ -71,7 +73,9 @@ class PhaseFiles:
 
     async def prepare(self, chain: Chain) -> None:
         """Return once the node can enter this chain's phase, however long that takes."""
-        self.problem, config, run = "", self._node.config, chain.run
+        self.problem = ""
+        config = self._node.config
+        run = chain.run
         if not (config.host or config.train) or chain.phase is None:
             return
         try:
@@ -85,12 +89,14 @@ class PhaseFiles:
 
     async def _get_parameters(self, phase: Phase) -> None:
         if sha256 := phase.weights:
-            path, size = parameters_file(self._store.folder, sha256), phase.weights_bytes
+            path = parameters_file(self._store.folder, sha256)
+            size = phase.weights_bytes
             await self._fetch(path, sha256, size, "parameters", "the owner's node has them")
 
     async def _get_text(self, data: ExamplesSpec, end: RunEnd) -> None:
         """An amendment names no path. Only the place that the operator gave for this run is read."""
-        place, own = self._node.data_place, self._store.staged_text(data.sha256, own=True)
+        place = self._node.data_place
+        own = self._store.staged_text(data.sha256, own=True)
         if place and not own.exists():
             try:
                 await trio.to_thread.run_sync(
@@ -116,7 +122,8 @@ class PhaseFiles:
         download.cancel()
 
     async def _fetch(self, path: Path, sha256: str, size: int, what: str, advice: str) -> None:
-        node, began_s = self._node, trio.current_time()
+        node = self._node
+        began_s = trio.current_time()
         async with ComputeThread("amendments", nice=node.config.nice) as hashing:
             fetcher = FileFetcher(node.caller, hashing)
             while not await trio.Path(path).exists():

@@ -17,7 +17,8 @@ _LOOK_S: Final = 0.5
 
 async def begins_phase(node: Node) -> bool:
     """The author of a restart starts immediately. Others wait for a member, with a timeout."""
-    run, membership = node.run, node.membership
+    run = node.run
+    membership = node.membership
     assert membership.original is not None
     if not node.config.host or await node.checkpoints.scan():
         return False

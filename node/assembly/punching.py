@@ -115,7 +115,8 @@ class Punching:
         request = introduce_request_untrusted(incoming.message)
         node = self._node
         direct = await node.network.direct_peers()
-        asker, wanted = direct.get(incoming.peer), direct.get(request.peer)
+        asker = direct.get(incoming.peer)
+        wanted = direct.get(request.peer)
         if asker is None or wanted is None or not node.guard.has_accepted(request.peer):
             raise Refusal("not-here", "this node is not connected to both")
         punch = PunchRequest(

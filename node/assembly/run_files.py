@@ -120,7 +120,8 @@ class RunFiles:
     async def _fetch_missing(self, codec: ComputeThread) -> None:
         self._left_bytes = self._node.config.fetch_max_mb * 1_000_000
         fetcher = FileFetcher(self._node.caller, codec)
-        model, data = self.run.model, self.run.data
+        model = self.run.model
+        data = self.run.data
         ours = self._folder / MODEL
         if isinstance(model, HuggingFaceSpec) and Path(model.folder) == ours:
             if not ours.is_dir():
@@ -172,7 +173,8 @@ class RunFiles:
     async def _open_sparse(
         self, model: HuggingFaceSpec, codec: ComputeThread, donors: Sequence[PeerID]
     ) -> None:
-        folder, node = Path(model.folder), self._node
+        folder = Path(model.folder)
+        node = self._node
         if not self._weights_sha256:
             raise DataError(f"{folder} has only part of the weights: {_WHAT_HELPS['model']}")
         files = await trio.to_thread.run_sync(check_files, folder, model.sha256, model.files)
@@ -224,7 +226,8 @@ class RunFiles:
         self, fetcher: FileFetcher, path: Path, sha256: str, what: str, *, bytes_max: int
     ) -> None:
         """Fetch one file from any member, retrying until it succeeds."""
-        bytes_max, progress = min(bytes_max, self._left_bytes), partial(self._progress, what)
+        bytes_max = min(bytes_max, self._left_bytes)
+        progress = partial(self._progress, what)
         await self._obtain(
             what, partial(fetcher.fetch, path, sha256, bytes_max=bytes_max, progress=progress)
         )

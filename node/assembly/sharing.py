@@ -126,7 +126,8 @@ async def _repeat(offer: Callable[[], Awaitable[None]], *, until_done: bool = Fa
 
 
 async def _offer_model(node: Node, run: RunSpec) -> None:
-    model, given = run.model, node.given
+    model = run.model
+    given = node.given
     assert isinstance(model, HuggingFaceSpec)
     folder = Path(model.folder)
     if not await trio.Path(folder).is_dir():
@@ -149,7 +150,8 @@ async def _offer_model(node: Node, run: RunSpec) -> None:
 
 async def _offer_text(node: Node, run: RunSpec, options: NodeOptions) -> None:
     """A downloaded text is passed on. The operator's own needs consent."""
-    data, folder = run.data, node.membership.folder
+    data = run.data
+    folder = node.membership.folder
     assert isinstance(data, DocumentsSpec)
     if await node.given.serves(data.sha256):
         return

@@ -84,7 +84,8 @@ def unhealthy_reasons(node: Node) -> list[str]:
 
     Used for status, exit codes and logs. The watchdog is less strict: see node.assembly.liveness.
     """
-    progress, amendments = node.progress(), amendments_of(node)
+    progress = node.progress()
+    amendments = amendments_of(node)
     holding = duty_of(node)
     reasons = [
         reason

@@ -112,7 +112,8 @@ def checkpoint_line(node: Node) -> str:
     """Describe the checkpoint on disk after a node has stopped without losing state."""
     if not node.checkpoints.enabled:
         return "no checkpoint was written, because checkpoints are turned off"
-    stored, progress = node.checkpoints.status(), node.progress()
+    stored = node.checkpoints.status()
+    progress = node.progress()
     if stored["version"] is None:
         return "no checkpoint was written, because this node held no trained model"
     # Final rounds count beyond the last step, and experts count steps of their own.
@@ -130,7 +131,8 @@ async def show(node: Node) -> None:
     """Write to standard output until the run is trained, or until cancelled."""
     for line in first_lines(join_command(node.membership, node.config, node.data_place)):
         _say(line)
-    pause_s, last = FIRST_S, ""
+    pause_s = FIRST_S
+    last = ""
     while True:
         await trio.sleep(pause_s)
         progress = node.progress()
@@ -157,7 +159,8 @@ async def show(node: Node) -> None:
             line += f" · {task}"
         if line != last:
             _say(line)
-        last, pause_s = line, min(PAUSE_MAX_S, 1.5 * pause_s)
+        last = line
+        pause_s = min(PAUSE_MAX_S, 1.5 * pause_s)
 
 
 def _say(text: str) -> None:

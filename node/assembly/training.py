@@ -135,7 +135,8 @@ def _files_of(node: Node, service: str) -> RunFiles:
 
 def evidence_of(node: Node) -> EvidenceService:
     """Evidence holds within one phase: after a rewind, honest peers sign the same versions again."""
-    phase, key = node.run.phase_id, node.membership.run_key
+    phase = node.run.phase_id
+    key = node.membership.run_key
     caller = Caller(
         node.host,
         hello=Hello(run=phase),
@@ -233,7 +234,8 @@ class TrainingService:
         # Loads torch: this module is imported before READY.
         from murmura.swarm.resources import open_resources
 
-        node, mode = self._node, self._mode
+        node = self._node
+        mode = self._mode
         # A joining peer only now learns what the run offers, and must not deviate from its options.
         node_options = options_of(node.config)
         check_node_options(node.run, node_options)
@@ -317,7 +319,8 @@ class TrainingService:
 
     def _record_divergence(self, progress: Progress) -> bool:
         """Return whether anything changed. A run has recovered once it passes the failed step."""
-        store, step = self._node.checkpoints.best, progress.step or 0
+        store = self._node.checkpoints.best
+        step = progress.step or 0
         before = store.history.diverged_at
         if progress.diverged:
             is_at_end = step + 1 >= self._node.run.training.steps  # a restart then stays halted
@@ -340,7 +343,8 @@ class TrainingService:
             if self._resources is not None:
                 self._record_divergence(self.progress())
                 self._resources.interrupt()
-                parts, compute = self._mode.parts(), self._resources.compute
+                parts = self._mode.parts()
+                compute = self._resources.compute
                 await self._node.overtime.cover(
                     partial(self._node.checkpoints.save_last, parts, compute)
                 )
@@ -354,7 +358,8 @@ class TrainingService:
         progress = self._mode.progress()
         if self._files.shards:
             progress = self._files.shards.annotate(progress)
-        history, run = self._node.checkpoints.best.history, self._node.run
+        history = self._node.checkpoints.best.history
+        run = self._node.run
         # In gossip, averaging with a distant model raises the loss for a while.
         if run.shares_steps and (
             jump := history.jump_problem(has_owner=bool(run.security.owner_key))
@@ -369,7 +374,8 @@ class TrainingService:
 
     def _judge_result(self, progress: Progress) -> Progress:
         """A diverged run is not finished, except for a script, whose loop would never end."""
-        history, run = self._node.checkpoints.best.history, self._node.run
+        history = self._node.checkpoints.best.history
+        run = self._node.run
         if not progress.finished or isinstance(run.data, ScriptDataSpec):
             return progress
         problems = progress.problems
@@ -424,8 +430,10 @@ class TrainingService:
         check_options(self.name, options)
         notes = []
         if options.get("best") and self._node.run.teaches_facts:
-            options, notes = {**options, "best": False}, [NEWEST_IS_BEST]
-        checkpoints, best = self._node.checkpoints, options.get("best")
+            options = {**options, "best": False}
+            notes = [NEWEST_IS_BEST]
+        checkpoints = self._node.checkpoints
+        best = options.get("best")
         if best and not (checkpoints.enabled and checkpoints.best.history.best):
             raise no_best_model()
         progress = self.progress()

@@ -42,7 +42,8 @@ def run_as(
     Args:
       signs: the command may use root's own owner keys.
     """
-    paths, file = node.paths(), node.config_file
+    paths = node.paths()
+    file = node.config_file
     if paths.runtime_dir.parent != paths.state_dir:
         node = replace(node, runtime_dir=str(paths.runtime_dir))
     params = params | {"node": replace(node, state_dir=str(user.state_dir))}
@@ -76,7 +77,8 @@ def _home_at(home: Path) -> Iterator[None]:
     before = dict(os.environ)
     for name in _HOME_VARIABLES:
         os.environ.pop(name, None)
-    os.environ["HOME"], tempfile.tempdir = str(home), None
+    os.environ["HOME"] = str(home)
+    tempfile.tempdir = None
     try:
         yield
     finally:
@@ -139,7 +141,8 @@ def _export(user: NodeUser, command: Callable[..., Any], params: dict[str, Any])
     if target.is_dir() and any(target.iterdir()):
         raise NodeError(f"{named} is not empty", "name a new directory")
     scratch = user.state_dir / f"export-{secrets.token_hex(4)}"
-    staged, printed = scratch / target.name, io.StringIO()
+    staged = scratch / target.name
+    printed = io.StringIO()
     with ExitStack() as stack:
         parent = _open_folder(stack, target.parent)
         state = Path(f"/proc/self/fd/{_open_folder(stack, user.state_dir)}")
@@ -170,7 +173,8 @@ def _open_export(stack: ExitStack, scratch: Path, name: str) -> dict[Path, int]:
 
 def _deliver(stack: ExitStack, files: dict[Path, int], parent: int, name: str) -> None:
     """Copy as root. In another user's directory, the copies belong to that user."""
-    folder, owner = parent, os.fstat(parent).st_uid
+    folder = parent
+    owner = os.fstat(parent).st_uid
     if Path(name) not in files:
         with suppress(FileExistsError):
             os.mkdir(name, dir_fd=parent)

@@ -106,7 +106,9 @@ def run_file_for_text(place: str, kept: Path, paths: Paths, *, start_over: bool)
         previous = kept.with_suffix(".previous")
         _explain(
             f"the text has changed since the start of {old}:\n  {reason}",
-            *(old, paths, "" if start_over else f"--data {shlex.quote(place)} --passes +3"),
+            old,
+            paths,
+            "" if start_over else f"--data {shlex.quote(place)} --passes +3",
             f"copy [model] and [optimizer] from {previous} to {kept}, and add this table",
         )
         previous.write_bytes(kept.read_bytes())
@@ -127,7 +129,8 @@ def _predecessors(file: Path, new: RunSpec, paths: Paths) -> Iterator[Stored]:
 
 def _explain(what: str, old: Stored, paths: Paths, amend: str, edit: str) -> None:
     """Refuse if `amend` has options that make the change. Otherwise warn, as earlier releases did start over."""
-    run, resume = old.run, f"`murmura run --run {paths.kept_run(old.run.run_id)} --data OLD_DATA`"
+    run = old.run
+    resume = f"`murmura run --run {paths.kept_run(old.run.run_id)} --data OLD_DATA`"
     can_amend = run.security.owner_key and (
         "--data" not in amend or isinstance(run.data, ExamplesSpec)
     )

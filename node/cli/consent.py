@@ -26,7 +26,8 @@ from murmura.swarm.data.examples.report import listed
 
 def choice_of(effective: Effective, run: RunSpec | None) -> Choice | None:
     """Return the run of the run file or the invite, if there is either. Raises ConfigError."""
-    invite, join = read_invite(effective.config), effective.setting("join")
+    invite = read_invite(effective.config)
+    join = effective.setting("join")
     if invite is None:
         return Choice.of(effective, run.run_id, run) if run else None
     if run and run.run_id != invite.run and join.is_configured:
@@ -40,7 +41,8 @@ def choice_of(effective: Effective, run: RunSpec | None) -> Choice | None:
 
 def check_starting_options(effective: Effective, choice: Choice, options: Sequence[str]) -> None:
     """Raise ConfigError if these options ask for a new run, but an existing one would be joined."""
-    setting, invite = choice.setting, read_invite(effective.config)
+    setting = choice.setting
+    invite = read_invite(effective.config)
     has_new_data = _has_new_data(effective, choice)
     has_stored_invite = setting.key == "join" and setting.is_configured
     returns = not setting.is_typed and effective.paths.run_dir(choice.run_id).exists()
@@ -66,7 +68,8 @@ def confirm_data(
       has_text: the command has the argument TEXT, with which it would usually start a run.
       names_settings: it names its settings file.
     """
-    run, data = choice.setting, effective.setting("data")
+    run = choice.setting
+    data = effective.setting("data")
     if run.is_typed and data.is_typed:
         return
     if run.is_from_environment and data.is_from_environment:
@@ -114,7 +117,8 @@ def _has_new_data(effective: Effective, choice: Choice) -> bool:
     """A run on shared data takes nothing but the data that has its hash."""
     if not effective.config.data or (choice.spec and not choice.spec.has_own_data):
         return False
-    paths, run = effective.paths, choice.run_id
+    paths = effective.paths
+    run = choice.run_id
     return _place(effective) not in (last_data_of(paths, run), stored_place(paths.run_dir(run)))
 
 

@@ -24,7 +24,8 @@ def contributions_text(table: Mapping[str, Any]) -> str:
 
 def _work(row: Mapping[str, Any], unit: str) -> str:
     """Nobody confirms the work of a member that trains alone, which must not read as a rejection."""
-    accepted, unconfirmed = row["accepted"], row["unconfirmed"]
+    accepted = row["accepted"]
+    unconfirmed = row["unconfirmed"]
     if unconfirmed and not accepted:
         return f"{unconfirmed:,} {unit} (self-reported)"
     return f"{accepted:,} {unit}" + (f" (+{unconfirmed:,} unconfirmed)" if unconfirmed else "")

@@ -20,7 +20,8 @@ class GroupedCommand(click.Command):
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         sections: dict[str, list[tuple[str, str]]] = {}
-        heading, help_option = "Options", self.get_help_option(ctx)
+        heading = "Options"
+        help_option = self.get_help_option(ctx)
         for param in self.get_params(ctx):
             if isinstance(param, click.Option) and (row := param.get_help_record(ctx)):
                 if isinstance(param, GroupedOption):

@@ -47,7 +47,9 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
 
 def _status_lines(report: dict[str, Any], *, everything: bool) -> Iterator[str]:
     report = shown_all({**report, "unhealthy_reasons": problems_of(report)})
-    node, run, network = report["node"], report["run"], report["network"]
+    node = report["node"]
+    run = report["run"]
+    network = report["network"]
     section = section_of(report)
     yield f"training   {_training(report, section)}"
     if computing := report.get("computing"):
@@ -109,7 +111,8 @@ def _status_lines(report: dict[str, Any], *, everything: bool) -> Iterator[str]:
 
 
 def _suspect(row: Mapping[str, Any], names: Mapping[str, str]) -> str:
-    peer, rounds = row["peer_id"], row["suspended_rounds"]
+    peer = row["peer_id"]
+    rounds = row["suspended_rounds"]
     who = f"{names[peer]} ({peer})" if names.get(peer) else peer
     effect = f"suspended, rounds left: {rounds}" if rounds else "ignored in this node's shard"
     return f"{who}: {row['reason']}; {effect}"
@@ -129,14 +132,16 @@ def problems_of(report: Mapping[str, Any]) -> list[str]:
 
 def samples_of(section: Mapping[str, Any]) -> list[tuple[str, Mapping[str, Any]]]:
     """Return the generated samples, each with a prefix that tells them apart."""
-    sample, taught = section.get("sample"), section.get("taught_sample")
+    sample = section.get("sample")
+    taught = section.get("taught_sample")
     found = [("held out: " if taught else "", sample), ("taught: ", taught)]
     return [(label, item) for label, item in found if item]
 
 
 def experts_of(section: Mapping[str, Any]) -> tuple[str, str]:
     """Say how many routed experts this node stores, and who else has its own."""
-    own, copies = section["own_expert"], counted(section["copies"], "connected member")
+    own = section["own_expert"]
+    copies = counted(section["copies"], "connected member")
     yours = f"yours: {own}, confirmed by {copies}" if own else "yours: not published"
     return f"{counted(section['experts'], 'expert')} stored", yours
 
@@ -158,7 +163,8 @@ def _reason(report: Mapping[str, Any]) -> str:
 
 def who_is_here(report: Mapping[str, Any]) -> Iterator[str]:
     """Yield the members by display name or ID suffix, this node first."""
-    node, network = report["node"], report["network"]
+    node = report["node"]
+    network = report["network"]
     yield f"{node.get('name') or 'this node'}"
     if alone := network.get("alone_since"):
         yield f"alone since {alone}"
@@ -192,11 +198,9 @@ def _coloured(state: str, *, healthy: bool) -> str:
 
 
 def _training(report: Mapping[str, Any], section: Mapping[str, Any]) -> str:
-    step, steps, left_s = (
-        section.get("step"),
-        section.get("steps"),
-        report["run"].get("seconds_left"),
-    )
+    step = section.get("step")
+    steps = section.get("steps")
+    left_s = report["run"].get("seconds_left")
     if section.get("finished"):
         how = "finished (save the model with `murmura export PATH`)"
     elif section.get("waiting_for"):
@@ -230,7 +234,8 @@ def _answers(section: Mapping[str, Any]) -> str:
 
 
 def _loss(section: Mapping[str, Any]) -> str | None:
-    loss, validation = section.get("loss"), section.get("held_out_loss")
+    loss = section.get("loss")
+    validation = section.get("held_out_loss")
     found = [] if loss is None else [f"{loss:.4g}"]
     found += [] if validation is None else [f"validation loss {validation:.4g}"]
     if (initial := section.get("initial_held_out_loss")) is not None:

@@ -61,8 +61,10 @@ class Watched:
 
     def saw(self, report: dict[str, Any]) -> None:
         """Record a status response."""
-        self.report, self.gone = shown_all(report), ""
-        section, history = self._section(), report.get("history")
+        self.report = shown_all(report)
+        self.gone = ""
+        section = self._section()
+        history = report.get("history")
         has_run_rate = history is not None and any(history.get(_RUN_RATE, ()))
         rate = _RUN_RATE if has_run_rate else "samples_per_second"
         self._rate_name = "whole run samples/s" if has_run_rate else "samples per second"
@@ -87,7 +89,8 @@ class Watched:
             parts.append(Text(f"no answer for {since}: {self.gone}", style="bold red"))
         if self.report is None:
             return Group(*parts, Text("waiting for the node; Ctrl-C ends this"))
-        report, section = self.report, self._section()
+        report = self.report
+        section = self._section()
         parts.append(_headline(report))
         parts += [
             Text(f"! {complete_hints(reason)}", style="yellow") for reason in problems_of(report)
@@ -157,7 +160,8 @@ def sparkline(values: Sequence[float], width: int) -> str:
 
 
 def _headline(report: Mapping[str, Any]) -> Text:
-    run, (state, detail) = report["run"], state_of(report)
+    run = report["run"]
+    state, detail = state_of(report)
     finished = section_of(report).get("finished")
     return Text.assemble(
         (run["name"] or "(not fetched yet)", "bold"),
@@ -201,7 +205,8 @@ def _left(report: Mapping[str, Any]) -> str:
 
 def _held_out(report: Mapping[str, Any], section: Mapping[str, Any]) -> str:
     """Return the validation loss, with the step since which it is known."""
-    loss, history = section.get("held_out_loss"), report.get("history")
+    loss = section.get("held_out_loss")
+    history = report.get("history")
     if loss is None or history is None:
         return _figure(loss)
     newest = history["held_out_loss"][-1:]
@@ -258,7 +263,8 @@ def _experts(report: Mapping[str, Any], section: Mapping[str, Any]) -> Renderabl
         return Text("no expert yet")
     from murmura.node.cli.heat import heat_lines
 
-    alive, hosted = section.get("experts_alive"), section.get("experts_hosted")
+    alive = section.get("experts_alive")
+    hosted = section.get("experts_hosted")
     head = f"{_figure(alive)} of {_figure(section['experts'])} alive, {_figure(hosted)} here"
     lines = [line for line in heat_lines(section) if line][: 2 * _ROWS_MAX]
     return Group(Text(head), *[Text(line, no_wrap=True) for line in lines])
@@ -278,7 +284,8 @@ def _averaging(report: Mapping[str, Any], section: Mapping[str, Any]) -> Rendera
 
 
 def _averaged(row: Mapping[str, Any]) -> str:
-    step, since = row["averaged_at_step"], row["steps_not_averaged"]
+    step = row["averaged_at_step"]
+    since = row["steps_not_averaged"]
     facts = [f"was last averaged at step {step:,}" if step else "has not been averaged yet"]
     facts += [f"{counted(since, 'local step')} since"] if since and step else []
     facts += [] if row["round"] == "none" else ["averaging now"]

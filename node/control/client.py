@@ -73,7 +73,8 @@ class ControlClient:
     def __init__(
         self, path: Path, *, timeout_s: float = TIMEOUT_S, users: Collection[int] | None = None
     ) -> None:
-        self._path, self._users = path, users
+        self._path = path
+        self._users = users
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._socket.settimeout(timeout_s)
         try:

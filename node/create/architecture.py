@@ -78,7 +78,8 @@ def llama_of_size(parameters: int, *, tokens: int, stages: int = 0) -> Llama:
       tokens: the size of the tokenizer's vocabulary.
       stages: of a pipeline, which cannot tie the embeddings and needs a layer for each.
     """
-    vocabulary, tied = -(-tokens // 64) * 64, not stages and parameters < _TIED_BELOW
+    vocabulary = -(-tokens // 64) * 64
+    tied = not stages and parameters < _TIED_BELOW
     layers = max(_LAYERS_MIN, stages)
     smallest = [
         Llama(vocabulary=vocabulary, tied=tied, width=w, layers=layers, hidden=_rounded(3 * w, w))

@@ -117,7 +117,8 @@ def new_run(
     if own:  # the members' batches add up
         batch //= 2
     batch = chosen.batch or batch
-    steps, seconds = math.ceil(tokens / (batch * context)), tokens / _tokens_per_second(size, cores)
+    steps = math.ceil(tokens / (batch * context))
+    seconds = tokens / _tokens_per_second(size, cores)
     work = work_keys(data, batch, length.key(tokens, text_bytes), steps, seconds)
     codec = averaging_keys(size.parameters)
     if own:
@@ -184,9 +185,11 @@ def evaluation_keys(every: int, batch: int, available: int | None) -> str:
     """
     if available == 0:
         return "evaluate_every = 0    # there is no validation data"
-    samples, total = max(_EVALUATED_MIN, every * batch // 4), "each member's"
+    samples = max(_EVALUATED_MIN, every * batch // 4)
+    total = "each member's"
     if available:
-        samples, total = min(available, samples), f"{available:,}"
+        samples = min(available, samples)
+        total = f"{available:,}"
     return (
         f"evaluate_every = {every}   # steps between evaluations of the validation loss\n"
         f"evaluation_samples = {samples}   # of {total} validation sequences"
@@ -215,7 +218,8 @@ mode = {toml(mode)}   # {_MODES[mode]}
 
 
 def _table(name: str, table: Mapping[str, Any]) -> str:
-    text, nested = f"[{name}]\n", ""
+    text = f"[{name}]\n"
+    nested = ""
     for key, value in table.items():
         written = key if re.fullmatch(r"[\w-]+", key, re.ASCII) else toml(key)
         if isinstance(value, dict):

@@ -48,7 +48,8 @@ def shards_table(
     say(f"Reading a sample of {corpus.byte_count / 1e6:,.1f} MB of shards")
     try:
         found = survey_shards(
-            *(corpus, encoder),
+            corpus,
+            encoder,
             context=context,
             held_out=held_out or 0.05,
             column=column or "text",

@@ -56,7 +56,8 @@ def _example(found: Survey) -> str:
             return "".join(spans) + " ..."
         tokens += (max(token, ~token) for token in group)
         text = _decode(found, tokens)  # from the start, because spacing depends on earlier tokens
-        span, length = _shortened(text[length:]), len(text)
+        span = _shortened(text[length:])
+        length = len(text)
         spans.append(f"[[{span}]]" if learned else span)
     return "".join(spans).rstrip("\n")
 

@@ -110,15 +110,14 @@ def new_tuned_run(
     origin = "fine-tuned from pretrained weights" if has_weights else "trained from scratch"
     codec = averaging_keys(trained_parameters(model, whole(model)))
     if stages:
-        mode, table = (
-            "pipeline",
-            pipeline_table(stages, batch, layers, weights_sha256, chosen.members),
-        )
+        mode = "pipeline"
+        table = pipeline_table(stages, batch, layers, weights_sha256, chosen.members)
     elif own:
         mode = own.mode
         table = own.mode_table(steps, total / per_second, codec, pretrained=has_weights)
     else:
-        mode, table = "collective", f"[collective]\n{chosen.members_key()}{recipe}\n{codec}\n"
+        mode = "collective"
+        table = f"[collective]\n{chosen.members_key()}{recipe}\n{codec}\n"
     every = max(5, steps // 20)
     if teach == "facts":
         evaluation = _FACTS.format(every=every)

@@ -35,7 +35,8 @@ def with_method(
     flops = sample_tokens * (4 * parameters + 2 * trained_numbers(run))
     machine = Machine(flops / (cores * FLOPS_PER_CORE), 0.0, upload_bytes_s)
     best = info.best_method(run, _NODES, machine)
-    method, forecast = best.name, best.forecast
+    method = best.name
+    forecast = best.forecast
     if round(forecast.speedup, 1) <= 1:
         cause = "over so slow a link" if best.link_too_slow else "in so short a run"
         say(

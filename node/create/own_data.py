@@ -51,7 +51,8 @@ class OwnData:
         if self.mode == "routed":
             return "[routed]\nexperts_max = 64      # the most that a node stores\n"
         local_steps = min(_LOCAL_STEPS_MAX, max(_LOCAL_STEPS_MIN, steps // _ROUNDS))
-        step_s, members = seconds / steps, max(1, self.members)
+        step_s = seconds / steps
+        members = max(1, self.members)
         if self.mode == "gossip":
             return f"""\
 [gossip]

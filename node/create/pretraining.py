@@ -41,21 +41,23 @@ def new_pretraining_run(
     chosen: Overrides,
 ) -> str:
     """Return the text of a run file. `data` is its `[data]` table."""
-    tokens, sequences, is_narrow = amount.tokens, amount.sequences, setup.optimizer_bits == 8
-    per_second, row_tokens = cores * FLOPS_PER_CORE / (6 * model.parameters), tokens / sequences
+    tokens = amount.tokens
+    sequences = amount.sequences
+    is_narrow = setup.optimizer_bits == 8
+    per_second = cores * FLOPS_PER_CORE / (6 * model.parameters)
+    row_tokens = tokens / sequences
     usual = scaling_rules.TOKENS_PER_PARAMETER * model.parameters
     total = length.in_tokens(per_pass=tokens, per_second=per_second, usual_passes=0, least=usual)
     rows = max(_BATCH_MIN, round(scaling_rules.batch_tokens(total) / row_tokens))
     batch = chosen.batch or min(sequences, rows)
     steps = math.ceil(total / row_tokens / batch)
     if setup.stages:
-        mode, table = (
-            "pipeline",
-            pipeline_table(setup.stages, batch, setup.layers, "", chosen.members),
-        )
+        mode = "pipeline"
+        table = pipeline_table(setup.stages, batch, setup.layers, "", chosen.members)
     else:
         keys = f"{recipe_key(data, 'pretraining')}\n{averaging_keys(model.parameters)}"
-        mode, table = "collective", f"[collective]\n{chosen.members_key()}{keys}\n"
+        mode = "collective"
+        table = f"[collective]\n{chosen.members_key()}{keys}\n"
     optimizer = _adamw_keys if setup.stages or is_narrow else _muon_keys
     return f"""\
 {head_of(name, data, (), mode=mode)}

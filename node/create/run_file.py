@@ -102,11 +102,15 @@ class Choices:
 def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) -> str:
     """Return a run file that is known to train, and `say` what it trains on. Raises ConfigError."""
     _check_upload(choices)
-    options, report = _data_options(pattern, choices), Report()
+    options = _data_options(pattern, choices)
+    report = Report()
     try:
         model, has_weights, limits = _open_model(choices)
         found = survey(
-            *(options, model, limits, report),
+            options,
+            model,
+            limits,
+            report,
             held_out=choices.validation,
             chat_template=choices.chat_template,
             teach=choices.teach or (None if has_weights and not choices.validation else "skill"),
@@ -172,7 +176,9 @@ def create_corpus_run_file(corpus: Located, choices: Choices, say: Callable[[str
         if not (has_weights or choices.context):
             context = min(limits.conversation, context_for(model.parameters))
         data = shards_table(
-            *(corpus, model, say),
+            corpus,
+            model,
+            say,
             context=context,
             held_out=choices.validation,
             column=_data_options("", choices).column,
@@ -219,7 +225,8 @@ def _passes_max(found: Survey, choices: Choices, has_weights: bool) -> int:
     """Return the default limit on a member's passes. It never shortens the founder's default run."""
     if found.tokenizer is None:
         return MUON_PASSES
-    usual, sequences = TUNING_PASSES if has_weights else PASSES, len(found.corpus.training)
+    usual = TUNING_PASSES if has_weights else PASSES
+    sequences = len(found.corpus.training)
     if choices.length != AUTOMATIC and found.teach == "skill":
         return usual
     return max(usual, math.ceil(samples_min(sequences, found.teach) / sequences))
@@ -339,13 +346,19 @@ def _write_tuned(
         spec = described(setup.rank, setup.stages > 0)
         if amount.is_plain_text and not (has_weights or choices.own or choices.teach == "facts"):
             return new_pretraining_run(
-                *(choices.name, table, spec, amount, setup),
+                choices.name,
+                table,
+                spec,
+                amount,
+                setup,
                 cores=cores_available(),
                 length=choices.length,
                 chosen=choices.overrides,
             )
         return new_tuned_run(
-            *(choices.name, table, ()),
+            choices.name,
+            table,
+            (),
             dataclasses.replace(spec, base_bits=setup.base_bits or spec.base_bits),
             has_weights=has_weights,
             cores=cores_available(),
@@ -390,13 +403,16 @@ def _write_tuned(
 
 
 def _write(found: Survey, table: dict[str, Any], choices: Choices) -> str:
-    corpus, tokens = found.corpus, found.data.training_tokens
+    corpus = found.corpus
+    tokens = found.data.training_tokens
     if tokens <= found.context:
         raise ConfigError(
             f"{tokens} bytes of text are too few: a model needs more than {found.context}"
         )
     return new_run(
-        *(choices.name, table, ()),
+        choices.name,
+        table,
+        (),
         text_bytes=tokens,
         cores=cores_available(),
         context=found.context,

@@ -17,7 +17,9 @@ from murmura.swarm.huggingface.hub import download, is_hub_name
 from murmura.swarm.huggingface.tokenizer import load_tokenizer
 
 _TOKENIZER_FILES: Final = (
-    *(TOKENIZER, "tokenizer_config.json", "special_tokens_map.json"),
+    TOKENIZER,
+    "tokenizer_config.json",
+    "special_tokens_map.json",
     *TOKENIZER_EXTRAS,
 )
 

@@ -46,7 +46,8 @@ class Snapshot:
         section: Mapping[str, Any] = status["services"].get(status["run"]["mode"] or "", {})
         keys = {item.name: item.metadata[_KEY] for item in fields(cls) if _KEY in item.metadata}
         found = {item: section[key] for item, key in keys.items() if section.get(key) is not None}
-        state, peer_id = status["life"]["state"], status["node"]["peer_id"]
+        state = status["life"]["state"]
+        peer_id = status["node"]["peer_id"]
         return cls(name=name, role=role, fate="up", state=state, peer_id=peer_id, **found)
 
     @property

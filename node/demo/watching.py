@@ -180,7 +180,8 @@ class Watch(Generic[ClusterT]):
                 return cluster
             self._raise_data_problem(cluster)
             if cluster.progress() != progress:
-                progress, moved_s = cluster.progress(), time.monotonic()
+                progress = cluster.progress()
+                moved_s = time.monotonic()
             elif time.monotonic() - moved_s > still_s:
                 raise self._nothing_happens(cluster, what, still_s)
             time.sleep(every_s)

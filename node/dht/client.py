@@ -242,7 +242,8 @@ class DhtDirectory:
         while True:
             began_s = trio.current_time()
             reason = await self._live_once()
-            self._restart_now, asked = trio.Event(), self._restart_now.is_set()
+            asked = self._restart_now.is_set()
+            self._restart_now = trio.Event()
             failures = 0 if asked or trio.current_time() - began_s > STEADY_S else failures
             self._health.enter(DirectoryState.RESTARTING, reason, trio.current_time())
             self._health.process_restarts += 1
@@ -346,7 +347,8 @@ class DhtDirectory:
         failures = 0
         met = _Met.NOBODY
         while True:
-            asked, self._meet_now = self._meet_now.is_set(), trio.Event()
+            asked = self._meet_now.is_set()
+            self._meet_now = trio.Event()
             if self._link is None:
                 failures = 0
                 await self._meet_now.wait()  # a new process asks for it

@@ -64,11 +64,13 @@ class DirectoryHealth:
             log.log(level, "DHT: state=%s (%s)", state, reason)
         if state is not self.state:
             self.since_s = now_s
-        self.state, self.reason = state, reason
+        self.state = state
+        self.reason = reason
 
     def met(self, met: Met, counts: Statistics, now_s: float) -> None:
         """Record the results of a round of greetings and the process's counters."""
-        self.dht_peers, self._statistics = counts.peers, counts
+        self.dht_peers = counts.peers
+        self._statistics = counts
         self._greetings = {greeting.peer: _outcome(greeting) for greeting in met.greetings}
         for greeting in met.greetings:
             if greeting.answered:

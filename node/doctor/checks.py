@@ -54,7 +54,8 @@ _WRITTEN_BYTES: Final = 1 << 20
 
 def examine(effective: Effective) -> Iterator[Finding]:
     """Yield one finding per check. Starts no node, but creates the directories like `murmura run`."""
-    config, paths = effective.config, effective.paths
+    config = effective.config
+    paths = effective.paths
     yield _try("folders", lambda: f"state in {paths.state_dir}", paths.prepare)
     yield _try("disk", lambda: "writable", lambda: _write_something(paths.state_dir))
     yield _try("processes", lambda: "can be started", _start_something)
@@ -164,7 +165,8 @@ def _peers(
 
 def _versions() -> Finding:
     """Report the relevant versions and any missing packages."""
-    found, missing = [f"murmura {SOFTWARE_VERSION}"], []
+    found = [f"murmura {SOFTWARE_VERSION}"]
+    missing = []
     for name in _PACKAGES:
         try:
             found.append(f"{name} {importlib.metadata.version(name)}")

@@ -12,8 +12,10 @@ from murmura.protocols.reach import NO_WAY_IN
 
 def from_outside(status: Mapping[str, Any]) -> Iterator[Finding]:
     """Yield findings from members' dial-backs or, without members, from the node's addresses."""
-    network, addresses = status["network"], status["node"]["addresses"]
-    way, relays = network.get("reachable"), network.get("reachable_through")
+    network = status["network"]
+    addresses = status["node"]["addresses"]
+    way = network.get("reachable")
+    relays = network.get("reachable_through")
     if network.get("no_way_in"):
         yield Finding("reachable", False, NO_WAY_IN, what_to_do(addresses))
     elif way == "through members":

@@ -87,7 +87,8 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
             return {name: score(part, request.batch, advance) for name, part in chosen.items()}
 
     base = models.base_of(export, model, run) if request.before else None
-    label, before = "evaluating after tuning" if base else "evaluating", None
+    label = "evaluating after tuning" if base else "evaluating"
+    before = None
     after = results(label, model, library)
     questions = {
         q.start: _question_text(model, q) for part in chosen.values() for q in part.questions
@@ -116,7 +117,8 @@ def _rows(
     files: LocalFiles | None,
     say: Callable[[str], None],
 ) -> Rows:
-    trained, problem = None, "this node does not have the model's run"
+    trained = None
+    problem = "this node does not have the model's run"
     if run is not None:
         place = "" if run.has_own_data else last_data_of(paths, run.run_id)
         try:
@@ -156,7 +158,8 @@ def _report(
 ) -> dict[str, Any]:
     report: dict[str, Any] = {"answers": {}, "text": {}, "rows": []}
     for name, part in chosen.items():
-        tuned, untuned = after[name], before[name] if before else None
+        tuned = after[name]
+        untuned = before[name] if before else None
         if part.questions:
             answered = [
                 {

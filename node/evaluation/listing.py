@@ -26,7 +26,9 @@ def held_out_rows(run: RunSpec, rows: Rows) -> list[dict[str, Any]]:
 
 
 def _texts(run: RunSpec, rows: Rows) -> Iterator[tuple[int, str]]:
-    corpus, split, chat = rows.corpus, rows.corpus.validation, format_of(run.data)
+    corpus = rows.corpus
+    split = rows.corpus.validation
+    chat = format_of(run.data)
     tokenizer = None
     if isinstance(run.model, HuggingFaceSpec):
         tokenizer = load_tokenizer(Path(run.model.folder)).backend_tokenizer

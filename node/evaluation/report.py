@@ -50,7 +50,8 @@ def report_lines(result: Mapping[str, Any]) -> Iterator[str]:
 
 def one_line(text: str) -> str:
     """Keep both ends of a long text: a final number is at its end."""
-    text, half = " ".join(text.split()), _CHARACTERS_MAX // 2
+    text = " ".join(text.split())
+    half = _CHARACTERS_MAX // 2
     return shown(text if len(text) <= _CHARACTERS_MAX else f"{text[:half]} ... {text[-half:]}")
 
 
@@ -78,7 +79,8 @@ def _right(score: Mapping[str, Any], suffix: str) -> str:
 
 
 def _loss(score: Mapping[str, Any], suffix: str) -> str:
-    loss, perplexity = score[f"loss{suffix}"], score[f"perplexity{suffix}"]
+    loss = score[f"loss{suffix}"]
+    perplexity = score[f"perplexity{suffix}"]
     return "-" if perplexity is None else f"loss {loss:.3f}, perplexity {perplexity:,.2f}"
 
 

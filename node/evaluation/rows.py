@@ -59,7 +59,8 @@ def run_rows(run: RunSpec, place: str, folder: Path | None) -> Rows:
     except DataError:
         if folder is None or run.has_own_data:
             raise
-        corpus, origins = open_text(run, path=place, kept_in=folder), Origins()
+        corpus = open_text(run, path=place, kept_in=folder)
+        origins = Origins()
     assert isinstance(corpus, Corpus)
     return Rows(corpus, origins, {"taught": corpus.training, "held_out": corpus.validation})
 
@@ -98,7 +99,8 @@ def _readings(files: LocalFiles, run: RunSpec | None) -> Iterator[LocalFiles]:
 def _read(
     files: LocalFiles, how: Tokenizing, trained: Corpus | None, say: Callable[[str], None]
 ) -> Rows:
-    report, origins = Report(), Origins()
+    report = Report()
+    origins = Origins()
     keys = {key: getattr(files, key) for key in LocalFiles.LOCAL}
     data = OwnDataSpec(kind="own", chat=how.chat, **keys)
     store = tokenize_files(data, how.encoder, how.conversation_tokens, report, origins=origins)

@@ -56,7 +56,8 @@ def select(rows: Rows, split: Sequences, model: Model, *, limit: int, tokens_max
     Args:
       limit, tokens_max: 0 takes all rows, and lets each answer's length follow the expected one.
     """
-    asked, passages = conversations(split), split[split["is_text"]]
+    asked = conversations(split)
+    passages = split[split["is_text"]]
     questions: list[Question] = []
     if isinstance(model, TokenTextModel) and model.chat is not None:
         sample = shuffled(asked)[: limit or None]
@@ -77,7 +78,8 @@ def measure(model: Model, chosen: Selection, batch: int, advance: Callable[[int]
         assert texts is not None
         answers.update(zip((question.start for question in questions), texts, strict=True))
         advance(len(questions))
-    nats, tokens = 0.0, 0
+    nats = 0.0
+    tokens = 0
     for passages in _text_batches(chosen.texts, batch):
         windows = [window for passage in passages for window in _windows(passage, model.context)]
         if windows:
@@ -97,7 +99,8 @@ def measure_routed(
     """
     asked = [(library.choose_for_question(question), question) for question in chosen.questions]
     read = [(library.choose_for_passage(text), text) for text in chosen.texts]
-    experts, parts = [expert for expert, _ in (*asked, *read)], []
+    experts = [expert for expert, _ in (*asked, *read)]
+    parts = []
     for expert in dict.fromkeys(experts):
         questions = [question for each, question in asked if each is expert]
         own = replace(chosen, questions=questions, texts=[t for each, t in read if each is expert])

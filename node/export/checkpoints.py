@@ -38,7 +38,8 @@ def export_checkpoints(
       final: if the run has finished, fail instead of falling back to an older model.
       refused: checkpoints whose manifest is unreadable; the final one may be among them.
     """
-    steps, info = run.training.steps, info_of(run.mode)
+    steps = run.training.steps
+    info = info_of(run.mode)
     needed = info.checkpoint_parts(run)
     if final and len(needed) == 1:  # every node has a whole model; the first one's is wanted
         checkpoints = [c for c in checkpoints if c.folder.parent == checkpoints[0].folder.parent]

@@ -25,7 +25,8 @@ class MetricsFile:
 
     def read(self) -> Timeline:
         """Skip damaged lines, such as one cut short by a crash. Raises OSError."""
-        timeline, skipped = Timeline(), 0
+        timeline = Timeline()
+        skipped = 0
         if not self.path.exists():
             return timeline
         with self.path.open("rb") as file:

@@ -70,7 +70,8 @@ def _base_model(run: RunSpec) -> dict[str, Any]:
     """A run identifies its base model by hash, so a copy from peers may have no name."""
     if not isinstance(run.model, HuggingFaceSpec):
         return {}
-    folder, digest = Path(run.model.folder).resolve(), run.model.sha256
+    folder = Path(run.model.folder).resolve()
+    digest = run.model.sha256
     if run.model.lora is None and _is_only_architecture(folder):
         return {"from_scratch": True}
     hub_name = base_name_of(run.model) or ""

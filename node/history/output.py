@@ -42,6 +42,7 @@ class Output:
         except (OSError, NodeError, ImportError) as error:
             if self.problem is None:
                 log.warning("metrics not written: path=%s reason=%s", self.file.path, error)
-            self.problem, self._appends_left = f"metrics not written: {error}".splitlines()[0], 0
+            self.problem = f"metrics not written: {error}".splitlines()[0]
+            self._appends_left = 0
         else:
             self.problem = None

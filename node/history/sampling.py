@@ -36,7 +36,8 @@ class Observation:
 
 def observe(timeline: Timeline, seen: Observation) -> list[Record]:
     """Add what is new to the timeline, and return it."""
-    step, added = seen.progress.step, []
+    step = seen.progress.step
+    added = []
     if step is None or not seen.progress.in_run:
         return []
     for source in (_rewinds, _amendments, _validations, _training):
@@ -58,7 +59,8 @@ def _rewinds(timeline: Timeline, seen: Observation, step: int) -> Iterator[Recor
 def _amendments(timeline: Timeline, seen: Observation, step: int) -> Iterator[Record]:
     known = {(record.amendment, record.summary) for record in timeline.amendments}
     for item in seen.amendments[-AMENDMENTS_MAX:]:
-        number, summary = item["number"], item["summary"][:_SUMMARY_MAX]
+        number = item["number"]
+        summary = item["summary"][:_SUMMARY_MAX]
         if (number, summary) not in known:
             at = step if item["step"] is None else item["step"]
             yield seen.record(kind="amendment", step=at, amendment=number, summary=summary)

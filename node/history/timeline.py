@@ -61,7 +61,8 @@ def thinned(series: Sequence[Record], count: int) -> list[Record]:
     """Keep at most `count` records, evenly spaced by step, with both ends and the lowest loss."""
     if len(series) <= count:
         return list(series)
-    first, span = series[0].step, series[-1].step - series[0].step
+    first = series[0].step
+    span = series[-1].step - series[0].step
     buckets = {(r.step - first) * (count - 2) // span: r for r in reversed(series)}
     best = min(series, key=lambda r: (r.loss is None, r.loss or 0.0))
     return sorted({*buckets.values(), best}, key=lambda r: r.step)

@@ -90,7 +90,8 @@ class Identity:
             raise ConfigError(
                 f"{path} is not an Ed25519 identity file", hint="move it away to get a new identity"
             )
-        seed, public = raw[4:36], raw[36:]
+        seed = raw[4:36]
+        public = raw[36:]
         identity = cls(seed)
         if identity._peer_id.ed25519_public_key() != public:
             raise ConfigError(f"the identity file {path} is damaged", hint="restore it from a copy")

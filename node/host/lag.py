@@ -39,7 +39,8 @@ class LagMeter:
         """Measure until cancelled."""
         period_s = BUSY_PERIOD_S
         while True:
-            began_s, cpu_s = trio.current_time(), time.process_time()
+            began_s = trio.current_time()
+            cpu_s = time.process_time()
             await trio.sleep_until(began_s + period_s)
             now_s = trio.current_time()
             self._late_s.append(max(0.0, now_s - began_s - period_s))

@@ -64,11 +64,14 @@ def usage() -> Usage:
 
 def usage_of(root: int) -> Usage:
     """Return the total usage of a process and its descendants, skipping any that exit meanwhile."""
-    processes, memory_bytes, cpu_seconds = 0, 0, 0.0
+    processes = 0
+    memory_bytes = 0
+    cpu_seconds = 0.0
     for pid in family(root):
         with suppress(psutil.Error):
             process = psutil.Process(pid)
-            memory, times = process.memory_info(), process.cpu_times()
+            memory = process.memory_info()
+            times = process.cpu_times()
             processes += 1
             memory_bytes += memory.rss
             cpu_seconds += times.user + times.system

@@ -147,7 +147,8 @@ class RepeatFilter(logging.Filter):
         dropped = 0
         if now_s - opened_s >= self._window_s:
             dropped = max(0, count - self._repeats_max)
-            opened_s, count = now_s, 0
+            opened_s = now_s
+            count = 0
         self._seen.pop(phrase, None)
         self._seen[phrase] = (opened_s, count + 1)
         if len(self._seen) > PHRASES_MAX:

@@ -57,10 +57,12 @@ class NodeUser:
 
     def ids(self) -> AbstractContextManager[None]:
         """Take on the user's IDs."""
-        gid, joined = self.gid or self.uid, []
+        gid = self.gid or self.uid
+        joined = []
         with suppress(KeyError):  # a dynamic user has no entry while its unit is stopped
             entry = pwd.getpwuid(self.uid)
-            gid, joined = entry.pw_gid, os.getgrouplist(entry.pw_name, entry.pw_gid)
+            gid = entry.pw_gid
+            joined = os.getgrouplist(entry.pw_name, entry.pw_gid)
         return as_user(self.uid, gid, joined)
 
     def owns(self, path: Path) -> bool:
@@ -114,7 +116,8 @@ def followed(path: Path) -> Path:
     Raises:
       PermissionRefusedError: a link leads elsewhere.
     """
-    real, rest = Path("/"), list(path.absolute().parts[1:])
+    real = Path("/")
+    rest = list(path.absolute().parts[1:])
     links: list[tuple[Path, int]] = []
     while rest and len(links) <= _LINKS_MAX:
         name = rest.pop(0)

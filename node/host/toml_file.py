@@ -117,7 +117,9 @@ def _parsed(path: Path, text: str) -> TomlFile:
             place = _PLACE.search(str(error))
             if place is None or place[1] is None:
                 raise ConfigError(f"{path} is not valid TOML: {error}") from error
-            lines, line, column = text.split("\n"), int(place[1]) - 1, int(place[2]) - 1
+            lines = text.split("\n")
+            line = int(place[1]) - 1
+            column = int(place[2]) - 1
             if lines[line][column : column + 1] not in _UNSEEN:
                 raise _explained(path, lines[line], line + 1, error) from error
             # The parser stopped here, so it is not inside a string and was meant as an ordinary space.

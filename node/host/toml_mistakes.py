@@ -90,7 +90,8 @@ def _numbers(text: str) -> list[str]:
         return []
     sign, digits, exponent = found.groups()
     last = max(digits.rfind(","), digits.rfind("."))
-    whole, part = re.sub(r"\D", "", digits[: max(last, 0)]), digits[last + 1 :]
+    whole = re.sub(r"\D", "", digits[: max(last, 0)])
+    part = digits[last + 1 :]
     decimal = f"{whole.lstrip('0') or 0}.{part or 0}"
     joined = (whole + part).lstrip("0") or "0"
     marks = digits.count(",") + digits.count(".")

@@ -159,7 +159,8 @@ async def _complete(
     scheduler: Scheduler,
     name: str,
 ) -> Response | dict[str, Any]:
-    parsed, cleanup = await trio.to_thread.run_sync(parse, await _json_body()), _CLEANUP.get()
+    parsed = await trio.to_thread.run_sync(parse, await _json_body())
+    cleanup = _CLEANUP.get()
     cleanup.enter_context(CONNECTION.get().protected())
     turn = scheduler.run(partial(choices_of, parsed, model))
     reply = Reply(parsed, await cleanup.enter_async_context(turn), name)

@@ -7,9 +7,30 @@ from typing import Any, Final
 HIDDEN: Final = "(shown only on the node's machine)"
 _PUBLIC_TEXT: Final = frozenset(
     {
-        *("peer_id", "name", "names", "version", "run_id", "mode", "owner", "summary", "unit"),
-        *("time", "started", "since", "alone_since", "state", "role", "waiting_for", "device"),
-        *("address", "addresses", "reachable", "relayed_peers", "line", "round", "part"),
+        "peer_id",
+        "name",
+        "names",
+        "version",
+        "run_id",
+        "mode",
+        "owner",
+        "summary",
+        "unit",
+        "time",
+        "started",
+        "since",
+        "alone_since",
+        "state",
+        "role",
+        "waiting_for",
+        "device",
+        "address",
+        "addresses",
+        "reachable",
+        "relayed_peers",
+        "line",
+        "round",
+        "part",
     }
 )
 """Any other text may contain a path, a row or an error about one, also under keys added later."""

@@ -43,7 +43,9 @@ async def serve_app(
       long_responses: let clients wait for as long as a response takes. The application must then
         limit the time for reading a request's body.
     """
-    wrapped, config, context = wrap_app(app, 0, "asgi"), _limits(), WorkerContext(None)
+    wrapped = wrap_app(app, 0, "asgi")
+    config = _limits()
+    context = WorkerContext(None)
     if long_responses:
         config.read_timeout = None
 

@@ -47,9 +47,12 @@ def cloud_of(config: NodeConfig, dmi: Path = _DMI) -> Cloud | None:
         return None
     if config.notices != "auto":
         return config.notices
-    return cloud_of_machine(*(_read(dmi / name) for name in (
-        "sys_vendor", "product_name", "chassis_asset_tag", "bios_version"
-    )))  # fmt: skip
+    return cloud_of_machine(
+        *(
+            _read(dmi / name)
+            for name in ("sys_vendor", "product_name", "chassis_asset_tag", "bios_version")
+        )
+    )
 
 
 def _read(path: Path) -> str:
@@ -106,9 +109,11 @@ class Notices:
 
     async def _rest(self) -> None:
         log.warning(
-            'notices of %s: the metadata server is unreachable, so only a signal stops this'
-' node gracefully; retrying in %.0f min', self._cloud, REST_S / 60,
-        )  # fmt: skip
+            "notices of %s: the metadata server is unreachable, so only a signal stops this"
+            " node gracefully; retrying in %.0f min",
+            self._cloud,
+            REST_S / 60,
+        )
         self._in_vain = 0
         await trio.sleep(REST_S)
 

@@ -36,12 +36,14 @@ class Overtime:
         try:
             await save()
         finally:
-            self._chunks, self._until_s = None, -math.inf
+            self._chunks = None
+            self._until_s = -math.inf
 
     def is_saving(self) -> bool:
         """Return whether the last checkpoint is being written and has recently made progress."""
         if self._chunks is not None and (chunks := chunks_done()) != self._chunks:
-            self._chunks, self._until_s = chunks, trio.current_time() + self._stall_timeout_s
+            self._chunks = chunks
+            self._until_s = trio.current_time() + self._stall_timeout_s
         return trio.current_time() < self._until_s
 
     async def wait(self, deadline_s: float) -> None:

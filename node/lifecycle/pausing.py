@@ -147,8 +147,11 @@ class PausingService:
         """Return how many cores other programs have used since the last sample."""
         if not self._measures:
             return None
-        now_s, all_s, ours_s = trio.current_time(), cores_busy(), usage().cpu_seconds
-        last, self._looked = self._looked, (now_s, all_s, ours_s)
+        now_s = trio.current_time()
+        all_s = cores_busy()
+        ours_s = usage().cpu_seconds
+        last = self._looked
+        self._looked = (now_s, all_s, ours_s)
         if last is None or now_s <= last[0]:
             return None
         return max(0.0, (all_s - last[1]) - (ours_s - last[2])) / (now_s - last[0])

@@ -349,7 +349,8 @@ class P2pdHost:
         self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         """Run p2pd forever. A failed first start raises; later failures are retried with backoff."""
-        started, pause_s = False, BACKOFF_FIRST_S
+        started = False
+        pause_s = BACKOFF_FIRST_S
         while True:
             began_s = trio.current_time()
             try:
@@ -448,7 +449,8 @@ class P2pdHost:
 
         If p2pd stops responding or its sockets are gone, it is killed so that it restarts.
         """
-        misses, pause_s = 0, REFRESH_FIRST_S
+        misses = 0
+        pause_s = REFRESH_FIRST_S
         paths = (self._options.control_path, self._options.streams_path)
         while misses < MISSES_MAX and all(path.exists() for path in paths):
             with trio.move_on_after(pause_s):

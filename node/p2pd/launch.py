@@ -16,7 +16,8 @@ _PR_SET_PDEATHSIG = 1
 
 def main() -> None:
     """Tie this process to its parent, then execute the program."""
-    parent_pid, program = int(sys.argv[1]), sys.argv[2]
+    parent_pid = int(sys.argv[1])
+    program = sys.argv[2]
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0) != 0:
         sys.exit(f"prctl: {os.strerror(ctypes.get_errno())}")

@@ -242,7 +242,8 @@ class _LogBudget:
     def spend(self) -> bool:
         minute = int(trio.current_time() // 60)
         if minute != self._minute:
-            self._minute, self._spent = minute, 0
+            self._minute = minute
+            self._spent = 0
         self._spent += 1
         return self._spent <= _LINES_PER_MINUTE_MAX
 

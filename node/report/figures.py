@@ -55,7 +55,8 @@ def table(report: Report) -> Iterator[str]:
 
 
 def _rows(report: Report) -> Iterator[tuple[str, str]]:
-    ours, plain = report.tokens_per_second, report.transformers_tokens_per_second
+    ours = report.tokens_per_second
+    plain = report.transformers_tokens_per_second
     yield from report.versions.items()
     yield "CPU", report.processor
     yield "threads, cores, GPUs", f"{report.threads}, {report.cores}, {report.gpus}"

@@ -69,7 +69,8 @@ def random_task(run: RunSpec, lengths: Sequence[int]) -> TextTask:
 
 def _need(run: RunSpec, machine: Machine) -> Machine:
     """The plain loop takes a whole batch at once."""
-    model, (part,) = run.model, forecasts(run)
+    model = run.model
+    (part,) = forecasts(run)
     assert isinstance(model, HuggingFaceSpec)
     least = least_need(run, part, machine)
     batch = Activations.of(model, whole(model)).size(run.training.batch * model.context, Savings())

@@ -72,7 +72,8 @@ class AbandonedWork:
     async def _hold(
         self, part: Part, facts: PartFacts, compute: ComputeThread, item: Abandoned, error: OSError
     ) -> None:
-        held, copy = self._held.get(part.name), None
+        held = self._held.get(part.name)
+        copy = None
         if held is None or item.steps >= held.steps:
             copy = await compute.run_own(_frozen, part, compute.spare_bytes)
         if copy is None or part.name in self._held:  # this state is dropped, or the one before
@@ -95,7 +96,8 @@ class AbandonedWork:
         """In a thread. Several parts may share the directory: a failure leaves it as it was."""
         from murmura.swarm.state.checkpoint_tensors import write_checkpoint
 
-        folder, state = item.folder_in(self._folder), (part.live or part.snapshot)()
+        folder = item.folder_in(self._folder)
+        state = (part.live or part.snapshot)()
         before = set(folder.rglob("*"))
         try:
             write_checkpoint(folder, self._run, part.name, *state, facts, now_unix_s=unix_s())

@@ -298,7 +298,8 @@ class Checkpoints:
     @property
     def _spares_disk(self) -> bool:
         """Whether the size of the checkpoints, rather than a setting, decides how often they are written."""
-        every_s, every = self._config.checkpoint_every_s, self._config.checkpoint_every_steps
+        every_s = self._config.checkpoint_every_s
+        every = self._config.checkpoint_every_steps
         return every is None and spacing_s(every_s, self._size_bytes) > every_s
 
     async def _save(self, part: Part, compute: ComputeThread, *, is_urgent: bool) -> bool:

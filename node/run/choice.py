@@ -20,7 +20,8 @@ class Choice:
 
     @classmethod
     def of(cls, effective: Effective, run_id: RunID, spec: RunSpec | None) -> Choice:
-        run, join = effective.setting("run"), effective.setting("join")
+        run = effective.setting("run")
+        join = effective.setting("join")
         is_by_file = not join.value or (run.value and run.is_typed)
         return cls(run_id, spec, run if is_by_file else join)
 

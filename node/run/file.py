@@ -129,7 +129,8 @@ def _as_read_before(run: RunSpec, data: dict[str, Any]) -> RunSpec:
 
 def warnings_about(run: RunSpec) -> list[str]:
     """Warn about settings that are valid but probably unintended."""
-    rates, steps = run.optimizer, run.training.steps
+    rates = run.optimizer
+    steps = run.training.steps
     found = ineffective_settings(run)
     if rates.warmup_steps >= steps:
         found.append(

@@ -58,7 +58,8 @@ def who_gets(*, private: bool) -> str:
 
 def remember_model_folder(run: RunSpec, folder: Path) -> None:
     """Link to the model directory, so that the next start finds it without a flag."""
-    model, here = run.model, folder / MODEL
+    model = run.model
+    here = folder / MODEL
     if not isinstance(model, HuggingFaceSpec) or not model.folder:
         return
     place = Path(model.folder).absolute()

@@ -150,7 +150,8 @@ def largest_need(spec: RunSpec, machine: Machine) -> Machine | None:
     needs = [least_need(spec, part, machine) for part in forecasts(spec)]
     if not needs:
         return None
-    host_bytes, gpu_bytes = max(n.host_bytes for n in needs), max(n.gpu_bytes for n in needs)
+    host_bytes = max(n.host_bytes for n in needs)
+    gpu_bytes = max(n.gpu_bytes for n in needs)
     return replace(needs[0], host_bytes=host_bytes, gpu_bytes=gpu_bytes)
 
 
@@ -188,7 +189,8 @@ def _advice(spec: RunSpec, part: Forecast, machine: Machine) -> str:
 
 def fitting_stages(spec: RunSpec, config: NodeConfig) -> tuple[int, ...]:
     """Return the pipeline stages that fit this node, largest first; () if that is unknown."""
-    parts, machine = sorted(forecasts(spec), key=_least_bytes, reverse=True), _machine(config)
+    parts = sorted(forecasts(spec), key=_least_bytes, reverse=True)
+    machine = _machine(config)
     return tuple(p.stage for p in parts if p.stage is not None and _fits(spec, p, machine))
 
 

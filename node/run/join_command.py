@@ -39,7 +39,8 @@ def join_command(membership: Membership, config: NodeConfig, place: str) -> Join
     Args:
       place: where this node's operator keeps the run's data.
     """
-    run, private = membership.spec, membership.run_key is not None
+    run = membership.spec
+    private = membership.run_key is not None
     if run is None or not _names_data(run):
         return JoinCommand()
     if run.has_own_data:

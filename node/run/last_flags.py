@@ -20,14 +20,33 @@ log = logging.getLogger(__name__)
 _FILE: Final = "flags.json"
 _ORIGIN: Final = "last start"
 _STORED_ELSEWHERE: Final = (
-    *("run", "join", "bootstrap", "private", "data", "data_folders", "model"),
-    *("encoding", "subset", "split", "column"),
-    *("prompt_column", "answer_column", "system_column", "messages_column"),
+    "run",
+    "join",
+    "bootstrap",
+    "private",
+    "data",
+    "data_folders",
+    "model",
+    "encoding",
+    "subset",
+    "split",
+    "column",
+    "prompt_column",
+    "answer_column",
+    "system_column",
+    "messages_column",
 )
 _OF_ONE_START: Final = (
-    *("new_swarm", "state_dir", "runtime_dir", "log_level", "log_format"),
+    "new_swarm",
+    "state_dir",
+    "runtime_dir",
+    "log_level",
+    "log_format",
     "share_text",  # publishing a text takes consent each time
-    *("checkpoints", "train", "host", "stage"),  # a forgotten one would cost work
+    "checkpoints",
+    "train",
+    "host",
+    "stage",  # a forgotten one would cost work
 )
 _KEPT: Final = frozenset(KEYS).difference(_STORED_ELSEWHERE, _OF_ONE_START)
 
@@ -70,7 +89,8 @@ def _words(effective: Effective) -> Iterator[str]:
     for setting in effective.settings:
         if setting.origin != _ORIGIN:
             continue
-        name, value = flag_name(setting.key), setting.value
+        name = flag_name(setting.key)
+        value = setting.value
         if isinstance(value, bool):
             yield name if value else f"--no-{name[2:]}"
         else:

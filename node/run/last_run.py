@@ -68,7 +68,8 @@ def keep_last_run(config: NodeConfig, paths: Paths, run: RunID) -> None:
 
 def with_last_run(effective: Effective) -> Effective:
     """Return the settings, with the last run if they name none or a run file that is now gone."""
-    config, paths = effective.config, effective.paths
+    config = effective.config
+    paths = effective.paths
     gone = bool(config.run) and not Path(config.run).expanduser().exists()
     if not gone and (config.run or config.join):
         return effective

@@ -75,7 +75,8 @@ class Membership:
         return self._original or self.spec
 
     def amend(self, run: RunSpec) -> None:
-        self._original, self.spec = self.original, run
+        self._original = self.original
+        self.spec = run
 
     def learn(self, canonical: bytes) -> RunSpec:
         """Verify and store a run sent by a peer. Raises RemoteProtocolError if it is the wrong run."""

@@ -78,7 +78,8 @@ def unshared_bytes(folder: Path) -> int:
 
 def release(folder: Path) -> None:
     """Delete a run's downloaded model, unless another run uses it. A user's own model is never deleted."""
-    paths, link = _unshared(folder), folder / MODEL
+    paths = _unshared(folder)
+    link = folder / MODEL
     if _is_stored(link):
         link.unlink()
     for path in paths:

@@ -45,10 +45,12 @@ def reading_options(config: NodeConfig, run: RunSpec | None = None) -> LocalFile
 
 def with_own_files(run: RunSpec, config: NodeConfig, folder: Path) -> RunSpec:
     """Return the run with this member's files, and store them for later. Raises NodeError."""
-    files, data = reading_options(config, run), run.data
+    files = reading_options(config, run)
+    data = run.data
     if not isinstance(data, OwnDataSpec) or not (place := data_place(config) or data.pattern):
         return run
-    place, stored = str(Path(place).expanduser().absolute()), _stored(folder)
+    place = str(Path(place).expanduser().absolute())
+    stored = _stored(folder)
     has_run_file = bool(config.run) and Path(config.run).name != KEPT_RUN
     if files is None and not has_run_file and stored.pattern == place:
         files = stored

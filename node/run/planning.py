@@ -107,7 +107,8 @@ def _measure_modes(
 ) -> tuple[dict[str, tuple[float, ...]], list[str]]:
     """Return each part's speed by mode, and why modes are left out. The first mode must fit."""
     cap_library_threads(config.compute_threads)
-    rates, too_large = {}, []
+    rates = {}
+    too_large = []
     measured: dict[str, tuple[float, ...]] = {}
     for run in runs:
         how = info_of(run.mode).measure

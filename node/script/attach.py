@@ -119,7 +119,8 @@ def attach(
     if total_steps is not None:
         if steps is not None:
             raise ConfigError("steps and total_steps are mutually exclusive")
-        new_strategy, steps = with_shared_budget(strategy, total_steps), total_steps
+        new_strategy = with_shared_budget(strategy, total_steps)
+        steps = total_steps
     if batch_size is not None and (not isinstance(batch_size, int) or batch_size < 1):
         raise ConfigError(f"batch_size must be a positive integer, not {batch_size!r}")
     optimizer = innermost(optimizer)
@@ -174,7 +175,8 @@ def _opened(
     """Open the swarm for an existing or a new run."""
     former = None if run is None else _of_thread.get((threading.get_ident(), run.run_id))
     if former is not None and former.has_company:  # a rerun cell continues with them
-        run, invite = None, former.invite
+        run = None
+        invite = former.invite
     return join(invite, run=run, listen=listen, state_dir=state_dir).open()
 
 

@@ -60,7 +60,9 @@ class Attachment:
         """The synchronized scheduler and its length in steps."""
         self._script = threading.get_ident()
         self._lock = threading.Lock()
-        self._agreed, self._status, self._status_s = Position(), "{}", -_STATUS_EVERY_S
+        self._agreed = Position()
+        self._status = "{}"
+        self._status_s = -_STATUS_EVERY_S
         """What rank 0 has last sent to the other ranks."""
         facts: Any = swarm and (swarm.seed, swarm.run.training.steps, swarm.invite)
         seed, steps, self._invite = ranks.share(facts)
@@ -225,16 +227,20 @@ class Attachment:
 
     def _on_peer(self, call: str, work: Callable[[ScriptPeer], None]) -> None:
         """Do some work on rank 0, and tell the other ranks the outcome. Raises RankError."""
-        peer, ranks = self._peer, self._ranks
+        peer = self._peer
+        ranks = self._ranks
         ranks.on_first(call, lambda: work(peer) if peer else None)
         if ranks.count == 1:
             return
-        position, status = peer and peer.position, None
+        position = peer and peer.position
+        status = None
         is_due = time.monotonic() > self._status_s + _STATUS_EVERY_S
         if peer and position and (is_due or position.is_free != self._agreed.is_free):
-            status, self._status_s = json.dumps(peer.status()), time.monotonic()
+            status = json.dumps(peer.status())
+            self._status_s = time.monotonic()
         plain: Any = ranks.share((position and asdict(position), status))
-        self._agreed, self._status = Position(**plain[0]), plain[1] or self._status
+        self._agreed = Position(**plain[0])
+        self._status = plain[1] or self._status
 
     def _go(self) -> None:
         with self._lock:

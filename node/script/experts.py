@@ -160,10 +160,19 @@ class RemoteMixtureOfExperts(moe_layer.RemoteMixtureOfExperts):
         except RuntimeError as error:
             raise NodeError(str(error)) from error
         super().__init__(
-            network, grid, run.model.width,
-            k=k, k_min=k_min, route=route, scores=scores, noise=noise, generator=generator,
-            router=router, compete_share=compete_share, compete_challengers=compete_challengers,
-        )  # fmt: skip
+            network,
+            grid,
+            run.model.width,
+            k=k,
+            k_min=k_min,
+            route=route,
+            scores=scores,
+            noise=noise,
+            generator=generator,
+            router=router,
+            compete_share=compete_share,
+            compete_challengers=compete_challengers,
+        )
 
 
 def _run_of(swarm: Swarm) -> RunSpec:

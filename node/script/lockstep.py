@@ -161,7 +161,8 @@ class Lockstep:
 def _connect(group: dist.ProcessGroup) -> dict[int, Channel]:
     """Return rank 0's channel to each other rank, or another rank's to rank 0."""
     _meetings[group.group_name] += 1
-    store, key = group.get_group_store(), f"murmura/{_meetings[group.group_name]}"
+    store = group.get_group_store()
+    key = f"murmura/{_meetings[group.group_name]}"
     try:
         return {0: _dial(store, key, group.rank())} if group.rank() else _accept(store, key, group)
     except (TimeoutError, dist.DistStoreError, ChannelClosedError) as error:

@@ -56,14 +56,18 @@ class ScriptPeer:
         monitor: ConsistencyMonitor | None,
         check: Callable[[], None],
     ) -> None:
-        self.swarm, self.learner, self._monitor, self._check = swarm, learner, monitor, check
+        self.swarm = swarm
+        self.learner = learner
+        self._monitor = monitor
+        self._check = check
         self._thread = ScriptThread(open_model=learner.copy_in, close_model=learner.write_back)
         self._mode: ScriptMode | None = None
         self._last_status: dict[str, Any] = {}
         self._line = ProgressLine()
         self._waits_since_s = 0.0
         self._told = ""
-        self._stops, self._is_here = False, True
+        self._stops = False
+        self._is_here = True
         swarm.take_part(
             self._make_mode, on_end=self._thread.end, while_leaving=self._thread.serve_leaving
         )
@@ -128,7 +132,8 @@ class ScriptPeer:
         self.status()
         if self._mode is not None:
             self._line.ended(self._mode.group_status)
-        self.learner.is_idle, self._is_here = True, False
+        self.learner.is_idle = True
+        self._is_here = False
         try:
             self.swarm.leave()
         except NodeError as error:

@@ -27,7 +27,8 @@ class ProgressLine:
         now_s = time.monotonic()
         if group_status.peers == self._peers and now_s < self._said_s + _EVERY_S:
             return
-        self._peers, self._said_s = group_status.peers, now_s
+        self._peers = group_status.peers
+        self._said_s = now_s
         when = (
             f"the next average is after {counted(group_status.steps_to_average, 'more step')}"
             if group_status.steps_to_average is not None

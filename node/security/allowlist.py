@@ -68,7 +68,8 @@ class Allowlist:
         self.knocking: dict[PeerID, None] = {}
         """Peers requesting admission, newest last."""
         self._changed = trio.Event()
-        run, run_key = membership.run_id, membership.run_key
+        run = membership.run_id
+        run_key = membership.run_key
         self._caller = Caller(host, hello=Hello(run=run), run_key=run_key, guard=guard, rates=rates)
         self._endpoints = Endpoints(
             host, run, run_key=run_key, guard=guard, rates=rates, limits=_SHORT
@@ -165,7 +166,8 @@ class Allowlist:
         return {"guests": len(self.peers), "knocking": len(self.knocking)}
 
     async def _meet_all(self) -> None:
-        now_s, peers = trio.current_time(), await self.host.peers()
+        now_s = trio.current_time()
+        peers = await self.host.peers()
         self._met_s = {peer: met_s for peer, met_s in self._met_s.items() if peer in peers}
         again_s = AGAIN_S if self._known() is not None else 0.0
         async with trio.open_nursery() as nursery:
@@ -201,7 +203,9 @@ class Allowlist:
 
     def _take(self, said: Introduction) -> None:
         """Store a newer list. Raises RemoteProtocolError if the owner has not signed it."""
-        owner, known, found = self.owner, self._known(), said.known
+        owner = self.owner
+        known = self._known()
+        found = said.known
         if owner is None or found is None or (known and found.number <= known.number):
             return
         if not found.is_signed(owner, self._membership.run_id, verify_signature):

@@ -47,7 +47,8 @@ def choices_of(request: Request, model: LanguageModel) -> list[Choice]:
 
 
 def _chat_choices(request: Request, model: LanguageModel) -> list[Choice]:
-    options, tools = request.options, request.tools if model.calls else ()
+    options = request.options
+    tools = request.tools if model.calls else ()
     if model.calls is None and any(m.tool_calls or m.role == "tool" for m in request.messages):
         raise RequestError("the messages have tool calls, which this model's chat format lacks")
     text = chat_text(model, request.messages, tools)
@@ -92,7 +93,8 @@ class _ChatChoice:
     parser: ReplyParser | None
 
     def advance(self) -> Piece:
-        text, reason = next(self.completion), self.completion.finish_reason
+        text = next(self.completion)
+        reason = self.completion.finish_reason
         delta = Delta(text)
         if self.parser:
             delta = self.parser.push(text, final=bool(reason), truncated=reason == "length")
@@ -118,17 +120,20 @@ class _TextChoice:
         """None once it is sent."""
 
     def advance(self) -> Piece:
-        completion, logprobs = self.completion, self._logprobs
+        completion = self.completion
+        logprobs = self._logprobs
         text = next(completion)
         if not (completion.tokens or completion.finish_reason):  # still scoring the prompt
             return Piece(Delta())
-        echo, self._echo = self._echo, None
+        echo = self._echo
+        self._echo = None
         if isinstance(echo, tuple):
             echo = self._codec.decode(echo)
         delta = Delta((echo or "") + text)
         if logprobs is None:
             return Piece(delta)
-        first, scores = completion.prompt[0], completion.prompt_scores
+        first = completion.prompt[0]
+        scores = completion.prompt_scores
         before = {} if echo is None else logprobs.of_prompt(echo, first, scores)
         found = logprobs.of_answer(completion.scores[-1:])
         return Piece(delta, {key: before.get(key, []) + found[key] for key in found})

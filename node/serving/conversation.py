@@ -19,7 +19,9 @@ class Conversation:
     def __init__(
         self, model: LanguageModel, sampling: Sampling, *, system: str, max_tokens: int | None
     ) -> None:
-        self._model, self._sampling, self._max_tokens = model, sampling, max_tokens
+        self._model = model
+        self._sampling = sampling
+        self._max_tokens = max_tokens
         self._system = [Message("system", system)] if system else []
         self._turns: list[Message] = []
         self.dropped_turns = 0
@@ -37,7 +39,8 @@ class Conversation:
 
         An unfinished answer leaves the history unchanged.
         """
-        model, turns = self._model, [*self._turns, Message("user", question)]
+        model = self._model
+        turns = [*self._turns, Message("user", question)]
         reserve = min(self._max_tokens or model.context, model.context // 4)
         while True:
             text = chat_text(model, self._system + turns)
@@ -48,7 +51,9 @@ class Conversation:
             del turns[:2]
         limit = self._max_tokens and max(1, min(self._max_tokens, room))
         model = model.routed(turns)
-        parser, answer, reasoning = ReplyParser(text), "", ""
+        parser = ReplyParser(text)
+        answer = ""
+        reasoning = ""
         with closing(Completion(model, prompt, self._sampling, max_tokens=limit)) as completion:
             for piece in completion:
                 final = completion.finish_reason is not None
@@ -58,6 +63,7 @@ class Conversation:
                 ends = reasoning and not answer and (delta.content or final)
                 answer += delta.content
                 yield opening + delta.reasoning + (AFTER_REASONING if ends else "") + delta.content
-        self.step, self.expert = completion.step, completion.expert
+        self.step = completion.step
+        self.expert = completion.expert
         self.dropped_turns = (len(self._turns) + 1 - len(turns)) // 2
         self._turns = [*turns, Message("assistant", answer, reasoning=reasoning)]

@@ -111,7 +111,8 @@ def chat_request(body: dict[str, Any]) -> Request:
 
 def text_request(body: dict[str, Any]) -> Request:
     """Raises SchemaError."""
-    options, prompt = _options(body), body.get("prompt")
+    options = _options(body)
+    prompt = body.get("prompt")
     is_batch = isinstance(prompt, list) and not (prompt and isinstance(prompt[0], int))
     prompts = decode(cast("Any", _Prompts), prompt if is_batch else [prompt], "prompt")
     if len(prompts) * options.n > _CHOICES_MAX:
@@ -181,7 +182,8 @@ def _part(part: Any, path: str) -> str:
 
 
 def _tools(body: dict[str, Any]) -> tuple[str, ...]:
-    choice, items = body.get("tool_choice"), _list(body.get("tools"), "tools")
+    choice = body.get("tool_choice")
+    items = _list(body.get("tools"), "tools")
     if choice not in (None, "auto", "none"):
         raise SchemaError("tool_choice", "forcing a call is not supported: use 'auto' or 'none'")
     for item in items:

@@ -20,7 +20,8 @@ class Reply:
     """The response to one request, whole or in chunks. Choices are generated one after another."""
 
     def __init__(self, request: Request, choices: Sequence[Choice], model: str) -> None:
-        self._request, self._choices = request, choices
+        self._request = request
+        self._choices = choices
         self._completions = [choice.completion for choice in choices]
         self._is_chat = bool(request.messages)
         kind = "chat.completion.chunk" if request.options.stream else "chat.completion"
@@ -55,7 +56,8 @@ class Reply:
             opening = {"role": "assistant", "content": ""}
             while not choice.completion.finish_reason:
                 piece = await next_piece(choice)
-                delta, opening = opening | _fields(piece.delta, numbered=True), {}
+                delta = opening | _fields(piece.delta, numbered=True)
+                opening = {}
                 if delta or any((piece.logprobs or {}).values()):
                     yield self._body([self._choice(index, "delta", delta, piece.logprobs, None)])
             yield self._body([self._choice(index, "delta", {}, None, _reason(choice, piece))])
@@ -92,8 +94,10 @@ class Reply:
 
 
 def _joined(pieces: Sequence[Piece]) -> Piece:
-    deltas, parts = [piece.delta for piece in pieces], [p.logprobs for p in pieces if p.logprobs]
-    content, reasoning = "".join(d.content for d in deltas), "".join(d.reasoning for d in deltas)
+    deltas = [piece.delta for piece in pieces]
+    parts = [p.logprobs for p in pieces if p.logprobs]
+    content = "".join(d.content for d in deltas)
+    reasoning = "".join(d.reasoning for d in deltas)
     keys = parts[0] if parts else ()
     logprobs = {key: [item for part in parts for item in part[key]] for key in keys}
     return Piece(Delta(content, reasoning, deltas[-1].calls), logprobs or None)

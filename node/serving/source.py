@@ -130,7 +130,9 @@ def explained_errors(verb: str, out_of_memory: NodeError) -> Iterator[None]:
 
 
 def _with_template(source: Source, trusted: bool) -> Source:
-    model, folder, adapters = source.model, source.folder, source.adapters
+    model = source.model
+    folder = source.folder
+    adapters = source.adapters
     has_one = any(has_template(each) for each in (folder, adapters) if each)
     if folder and has_one and not (model.render and call_syntax(model.render)):
         if trusted:
@@ -154,7 +156,8 @@ def _template_for_tools(
 def _from_export(path: Path, device: str) -> Source:
     opened = open_model(path)
     opened.module.to(find_device(device))
-    model, lock = opened.language_model(), threading.Lock()
+    model = opened.language_model()
+    lock = threading.Lock()
     step = opened.step if opened.run else None
     return Source(
         replace(model, open_session=lambda: _LocalSession(model.open_session(), lock, step)),
@@ -165,12 +168,14 @@ def _from_export(path: Path, device: str) -> Source:
 
 
 def _from_library(library: Library) -> Source:
-    model, description = library.model, f"routes among {', '.join(library.names())}"
+    model = library.model
+    description = f"routes among {', '.join(library.names())}"
     return Source(library.language_model(), model.run, description, model.folder, model.adapters)
 
 
 def _from_stages(stages: Stages) -> Source:
-    run, folder = stages.run, None
+    run = stages.run
+    folder = None
     if isinstance(run.model, HuggingFaceSpec):
         folder = Path(run.model.folder)
         model = language_model(folder, stages.session, format_of(run.data))

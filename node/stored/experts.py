@@ -34,7 +34,8 @@ class StoredExperts:
     """Methods raise NodeError, DataError and OSError."""
 
     def __init__(self, run: RunSpec, folder: Path) -> None:
-        self.run, self.folder = run, folder
+        self.run = run
+        self.folder = folder
         self._store = ExpertStore(folder)
         self._loaded: dict[tuple[str, Card], Expert] = {}
         self._loading = threading.Lock()

@@ -43,7 +43,8 @@ def export_current(
     except NotRunningError:
         if options.keys() & {"checkpoint", "consensus"}:  # both need peers
             raise
-        form, best = ExportOptions.of(options), "best" in options
+        form = ExportOptions.of(options)
+        best = "best" in options
         if (facts := export_last_run(path, paths, form, best=best, also=also)) is None:
             raise
         facts["warnings"].append("no node is running; exported from the stored checkpoints")
@@ -114,8 +115,10 @@ def export_runs(
     from murmura.node.export.checkpoints import export_checkpoints
 
     runs = [run for run in runs if run.run_id == spec.run_id]
-    found, warnings = [checkpoint for run in runs for checkpoint in run.checkpoints], []
-    histories, folder = [run.history for run in runs], runs[0].folder
+    found = [checkpoint for run in runs for checkpoint in run.checkpoints]
+    warnings = []
+    histories = [run.history for run in runs]
+    folder = runs[0].folder
     if diverged := [h.diverged_at for h in histories if h.diverged_at is not None]:
         warnings.append(
             f"training diverged at step {min(diverged):,}, so its checkpoints may be poor;"

@@ -94,9 +94,11 @@ def _export_one(
 def score_experts(stored: StoredExperts, device: str) -> dict[str, dict[str, float | None]]:
     """Return each expert's loss on this member's validation data, and its share of those rows."""
     with _explained("cannot score the experts"):
-        task, library = open_validation_task(stored.run, stored.folder), stored.library(device)
+        task = open_validation_task(stored.run, stored.folder)
+        library = stored.library(device)
         assert isinstance(task.text, Corpus)
-        routed, loss = Counter(_routes(library, task.text)), _loss_of(library, task)
+        routed = Counter(_routes(library, task.text))
+        loss = _loss_of(library, task)
         losses = {expert.name: loss(expert) for expert in (*library.experts(), BASE)}
     return {
         name: {
@@ -108,7 +110,8 @@ def score_experts(stored: StoredExperts, device: str) -> dict[str, dict[str, flo
 
 
 def _routes(library: Library, corpus: Corpus) -> Iterator[str]:
-    rows, model = shuffled(corpus.validation)[:_ROUTED_MAX], library.model
+    rows = shuffled(corpus.validation)[:_ROUTED_MAX]
+    model = library.model
     for passage in rows[rows["is_text"]]:
         yield library.choose_for_passage(corpus.read(passage)).name
     if model.chat is not None:

@@ -81,7 +81,8 @@ def _adapt(
 
     torch.set_num_threads(config.compute_threads)
     try:
-        device, room = find_device(config.device), room_for_activations(run, config)
+        device = find_device(config.device)
+        room = room_for_activations(run, config)
         return personalize(
             run, load_file(file), folder, device=device, spare_bytes=room, evaluated=show
         )

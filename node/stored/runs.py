@@ -48,9 +48,17 @@ def stored_runs(state_dir: Path, also: Sequence[Path] = ()) -> Iterator[StoredRu
         found, refused = scan(folder / FOLDER, run_id)
         whole, odd = scan(folder / WHOLE, run_id)
         best, best_refused = scan_best(folder / FOLDER, run_id)
-        spec, history = _spec(folder, run_id), read_history(folder / FOLDER)
+        spec = _spec(folder, run_id)
+        history = read_history(folder / FOLDER)
         yield StoredRun(
-            *(run_id, folder, spec, found + whole, refused + odd, best, best_refused, history),
+            run_id,
+            folder,
+            spec,
+            found + whole,
+            refused + odd,
+            best,
+            best_refused,
+            history,
             abandoned_checkpoints(folder, run_id),
         )
 

@@ -62,7 +62,8 @@ class Phase:
             raise SchemaError("step", f"does not suit the mode {run.mode}")
         if self.data is not None and not isinstance(run.data, ExamplesSpec):
             raise SchemaError("data", f"cannot replace data of the kind {run.data.kind!r}")
-        model, start = run.model, run.start if self.step is None else None
+        model = run.model
+        start = run.start if self.step is None else None
         if self.context is not None:
             if not isinstance(model, HuggingFaceSpec):
                 raise SchemaError("context", "is part of a built-in model, and cannot change")

@@ -122,7 +122,8 @@ class Chain:
         """The run with all amendments applied."""
         if self.phase is None:
             return self.original
-        number, digest = self.phases[-1].number, self.rank.phase_digest
+        number = self.phases[-1].number
+        digest = self.rank.phase_digest
         revision = Revision(number, digest, self.original.run_id, self.origin)
         return replace(self.phase.applied_to(self.original), amendment=revision)
 
@@ -142,7 +143,8 @@ class Chain:
         known = self.entries[: len(links)]
         entries = list(itertools.takewhile(lambda e: e.signed == links[e.number - 1], known))
         common = Chain(self.original, entries)
-        owner, digest = common.owner, common.rank.digest
+        owner = common.owner
+        digest = common.rank.digest
         for number, link in enumerate(links[len(entries) :], len(entries) + 1):
             if not verify(owner, _CONTEXT + link.body, link.signature):
                 raise RemoteProtocolError(f"amendment {number} is not signed by the run's owner")
@@ -154,7 +156,8 @@ class Chain:
                 raise RemoteProtocolError(f"amendment {number} is invalid: {error}") from error
             if amendment.previous != digest:
                 raise RemoteProtocolError(f"amendment {number} belongs to another run or position")
-            owner, digest = amendment.owner, hashlib.sha256(link.body).digest()
+            owner = amendment.owner
+            digest = hashlib.sha256(link.body).digest()
             entries.append(Entry(number, digest, amendment, link))
         return Chain(self.original, entries)
 

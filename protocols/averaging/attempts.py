@@ -25,7 +25,8 @@ def what_to_begin(
       promises: by member; at least a quorum.
       troubles: (accuser, accused) pairs.
     """
-    troubles, unheard = set(troubles), members - len(promises)
+    troubles = set(troubles)
+    unheard = members - len(promises)
     promises = _without_undeliverable(promises, troubles, unheard=unheard, quorum=quorum)
     result = _to_take_over(promises, unheard=unheard, quorum=quorum)
     if isinstance(result, str):
@@ -95,7 +96,8 @@ def fit(
     def drawn(index: int) -> bytes:
         return hashlib.blake2b(draw, key=bytes([index])).digest()
 
-    left, troubles = set(promised), sorted(troubles)
+    left = set(promised)
+    troubles = sorted(troubles)
     while pairs := [(a, b) for a, b in troubles if a in left and b in left]:
         times = Counter(index for pair in pairs for index in pair)
         accused = {b for _, b in pairs}

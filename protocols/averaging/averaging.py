@@ -231,7 +231,8 @@ class Averaging:
     # --- requesting a round ---
 
     def _want(self, event: RoundWanted) -> Effects:
-        now_s, key = event.now_s, event.key
+        now_s = event.now_s
+        key = event.key
         if key in self._wants or event.version <= self._begun.get(key, -1):
             raise LocalProtocolError(f"version {event.version} of {key} was requested out of order")
         if not 0 < event.weight <= self._spec.weight_max:
@@ -275,7 +276,8 @@ class Averaging:
         return self._go_to(now_s, want, place)
 
     def _is_better(self, a: PeerID, b: PeerID, want: _Want) -> bool:
-        key, version = want.join.key, want.join.version
+        key = want.join.key
+        version = want.join.version
         return a not in want.excluded and rank(a, key, version) < rank(b, key, version)
 
     def _cancel(self, now_s: float, key: str) -> Effects:
@@ -288,7 +290,8 @@ class Averaging:
         return [*effects, *self._keep(now_s, want.round)]
 
     def _abort(self, now_s: float, want: _Want, reason: str) -> Effects:
-        key, version = want.join.key, want.join.version
+        key = want.join.key
+        version = want.join.version
         del self._wants[key]
         begun = want.round is not None and want.round.begun_s is not None
         if begun:
@@ -301,7 +304,8 @@ class Averaging:
 
         A peer that has reported none is assumed to have ours.
         """
-        own, stated = self._versions[key], self._stated.get(key, {})
+        own = self._versions[key]
+        stated = self._stated.get(key, {})
         others = [peer for peer in self.contacts.live(now_s) if self.contacts.named(peer)]
         return statistics.median_low([stated.get(peer, own) for peer in others] or [own])
 
@@ -448,10 +452,16 @@ class Averaging:
         if want.formed_s == 0.0:
             want.formed_s = now_s
         want.round = Round(
-            now_s, self._own, self._spec, form, peer, round_id,
-            limit_s=self._limit_s(form.key), apart=self._pair_failures.apart,
+            now_s,
+            self._own,
+            self._spec,
+            form,
+            peer,
+            round_id,
+            limit_s=self._limit_s(form.key),
+            apart=self._pair_failures.apart,
             refused=[m.peer for m in form.members if m.bandwidth > self._bandwidth_max],
-        )  # fmt: skip
+        )
         spread_s = min(form.spread_s, self._spec.gather_ceiling_s)
         if peer != self._own:
             self._rendezvous.learn_spread(form.key, spread_s)
@@ -473,7 +483,8 @@ class Averaging:
         return form.layout == join.layout and own in form.members
 
     def _limit_s(self, key: str) -> float:
-        spec, usual_s = self._spec, self._usual_s.get(key, self._expected_s)
+        spec = self._spec
+        usual_s = self._usual_s.get(key, self._expected_s)
         return min(max(_PATIENCE * usual_s, spec.exchange_floor_s), self._ceiling_s[key])
 
     # --- timeouts and ending ---
@@ -521,7 +532,8 @@ class Averaging:
         return effects
 
     def _end(self, now_s: float, want: _Want, round_: Round) -> Effects:
-        key, version = want.join.key, want.join.version
+        key = want.join.key
+        version = want.join.version
         result = round_.finished
         if result is None:
             return self._give_up(now_s, want, round_)

@@ -81,9 +81,15 @@ class ExchangeFailed:
 
 
 AveragingEvent: TypeAlias = (
-    Tick | Received | PeerDown | ContactsFound
-    | RoundWanted | RoundCancelled | MeanReady | ExchangeFailed
-)  # fmt: skip
+    Tick
+    | Received
+    | PeerDown
+    | ContactsFound
+    | RoundWanted
+    | RoundCancelled
+    | MeanReady
+    | ExchangeFailed
+)
 
 
 # --- effects ---
@@ -172,6 +178,12 @@ class ForgetRound:
 
 
 AveragingEffect: TypeAlias = (
-    Send | Blame | StartExchange | FetchMean | RoundFinished | RoundAborted | ForgetRound
+    Send
+    | Blame
+    | StartExchange
+    | FetchMean
+    | RoundFinished
+    | RoundAborted
+    | ForgetRound
     | LookForContacts
-)  # fmt: skip
+)

@@ -256,7 +256,8 @@ class Rendezvous:
     ) -> list[Send]:
         """Offer the remaining members a new group, or send Alone if only one remains."""
         self._end(now_s, group, "dissolved")
-        form, stay = group.form, set(staying)
+        form = group.form
+        stay = set(staying)
         members = tuple(member for member in form.members if member.peer in stay)
         what = form.key, form.version, form.layout
         if len(members) < 2:

@@ -342,7 +342,8 @@ class Round:
         self._fetching = None
         if result != self._held:
             # Our earlier Have is obsolete: a new exchange starts only if nothing is committed.
-            self._held, self._accepted = result, 0
+            self._held = result
+            self._accepted = 0
         effects: Effects = []
         begin = self._begin
         if begin is not None and self._promised == begin.attempt:

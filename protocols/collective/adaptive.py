@@ -191,7 +191,9 @@ class AdaptiveCollective(Collective):
     @property
     def gathering(self) -> Gathering:
         """The peers that the current round waits for, and for how long."""
-        lineage_hash, plan, spec = self._fragment.lineage_hash, self.plan, self._spec
+        lineage_hash = self._fragment.lineage_hash
+        plan = self.plan
+        spec = self._spec
         ready = {peer for peer, (its, _) in self._joining.items() if its == lineage_hash}
         ready |= {peer for peer, call in self._heard.items() if call.line == lineage_hash}
         peers = frozenset(self._members()) | ready.intersection(self.contacts)
@@ -223,7 +225,9 @@ class AdaptiveCollective(Collective):
     def _follow_plan(self, *, trained_to: int = 0) -> None:
         """Take on our share. After a restart, skip the samples up to the step that was reached."""
         self.share = share = self.plan.share_of(self._name)
-        self._planned_s, self._misses, self._has_asked = self._now_s, 0, False
+        self._planned_s = self._now_s
+        self._misses = 0
+        self._has_asked = False
         self._grace_s = 0.0
         if share is None:
             self.workload.release()
@@ -240,7 +244,8 @@ class AdaptiveCollective(Collective):
     def _share_first_batch(self) -> None:
         peers = sorted((self._own, *self.contacts))
         positions = range(self.plan.done, self.plan.cursor)[peers.index(self._own) :: len(peers)]
-        count, self._first_worker = len(positions), peers[0]
+        count = len(positions)
+        self._first_worker = peers[0]
         self.share = Share(name=self._name, batch=max(1, count), target=count, start=0, count=0)
         if not self._fragment.trained:
             self.workload.assign(positions)
@@ -307,7 +312,8 @@ class AdaptiveCollective(Collective):
 
     def _ask_for_work(self, *, asks: bool) -> list[CollectiveEffect]:
         """Say `Joining` with each poll and each new state, and when our data is back."""
-        now_s, lineage_hash = self._now_s, self._fragment.lineage_hash
+        now_s = self._now_s
+        lineage_hash = self._fragment.lineage_hash
         resumes = self._seems_idle and not self.lacks_data and self._fragment.round == "none"
         self._seems_idle &= not resumes
         is_joining = resumes or not self.ready or self.is_outside or self.progress.is_behind
@@ -367,7 +373,8 @@ class AdaptiveCollective(Collective):
 
     def _ignores(self, status: PeerStatus) -> bool:
         """Rounds may be shorter than a poll, so a different state is not always news."""
-        ours, (theirs,) = self._fragment, status.fragments
+        ours = self._fragment
+        (theirs,) = status.fragments
         if theirs.version < self.standby_until:
             return True
         if self.lacks_data and status.step and ours.version < theirs.version < self._next_look:
@@ -384,7 +391,8 @@ class AdaptiveCollective(Collective):
         return min(self.budget.steps, self._fragment.version + self.round_steps)
 
     def _is_alongside(self, status: PeerStatus) -> bool:
-        ours, (theirs,) = self._fragment, status.fragments
+        ours = self._fragment
+        (theirs,) = status.fragments
         in_majority = 2 * len(ours.group) > len(self.contacts) + 1 and self.share is not None
         is_running = not (self.missed_in_row or self._is_over or self.divergence.halted)
         is_running = is_running and not self.lacks_data
@@ -443,7 +451,8 @@ class AdaptiveCollective(Collective):
     def _applied(self, now_s: float, fragment: Fragment, *, finite: bool) -> None:
         super()._applied(now_s, fragment, finite=finite)
         if finite and self._outcome is not None:
-            fragment.plan, fragment.trained = self._outcome[1], max(0, fragment.trained)
+            fragment.plan = self._outcome[1]
+            fragment.trained = max(0, fragment.trained)
             self.workload.averaged()
             self._activity.advanced_s = now_s
             if self._began_alone:
@@ -463,7 +472,9 @@ class AdaptiveCollective(Collective):
     def _adopted(self, index: int, taken: Taken, *, counted: bool) -> None:
         super()._adopted(index, taken, counted=counted)
         fragment = self._fragment
-        fragment.plan, fragment.group, fragment.trained = taken.plan, (), max(0, fragment.trained)
+        fragment.plan = taken.plan
+        fragment.group = ()
+        fragment.trained = max(0, fragment.trained)
         self.step = min(self.budget.steps, max(taken.version, self._first_plan.version - 1))
         if counted:
             self.workload.averaged()
@@ -490,7 +501,8 @@ class AdaptiveCollective(Collective):
 
         It does in the last one, which is then planned again, and if nobody else trains the rest.
         """
-        version, fragment = self.plan.version, self._fragment
+        version = self.plan.version
+        fragment = self._fragment
         ends_run = version >= self.budget.steps and (self.is_outside or self.lacks_data)
         if ends_run or (self.lacks_data and not self.gathering.peers):
             version = max(self.step, fragment.version + 1)

@@ -91,7 +91,9 @@ class Ancestry:
         Args:
           name: this peer's. Its last round in the other lineage stands in for missing periods.
         """
-        latest, theirs, own = min(self.version, other.version), other._ends(), other.until(name)
+        latest = min(self.version, other.version)
+        theirs = other._ends()
+        own = other.until(name)
         if own == self.version:
             return latest
         for lineage_hash, end in reversed(self._ends().items()):
@@ -121,6 +123,7 @@ class Ancestry:
 def _listed(members: Mapping[bytes, int]) -> tuple[Contributor, ...]:
     """A full list keeps its senior half, so that new identities cannot push everybody out."""
     listed = [Contributor(name, until) for name, until in members.items()]
-    seniors, others = listed[: KEPT_MAX // 2], listed[KEPT_MAX // 2 :]
+    seniors = listed[: KEPT_MAX // 2]
+    others = listed[KEPT_MAX // 2 :]
     recent = set(sorted(others, key=lambda member: -member.until)[: KEPT_MAX // 2])
     return (*seniors, *(member for member in others if member in recent))

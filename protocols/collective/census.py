@@ -57,15 +57,18 @@ class Census:
 
     def questions(self, now_s: float, peers: Sequence[PeerID]) -> list[AskStatus]:
         if self._unasked is None and self._is_wanted and now_s >= self._allowed_at_s:
-            self.active, self._unasked = set(), self._rng.sample(peers, len(peers))
+            self.active = set()
+            self._unasked = self._rng.sample(peers, len(peers))
             self.holders = set()
         if self._unasked is None and now_s >= self._poll_at_s:
             self._poll_at_s = now_s + CHECK_S
             return list(map(AskStatus, self._next_polled(peers)))
         if self._unasked is None or self._waits(now_s):
             return []
-        asked, self._unasked = self._unasked[:_ASKED_AT_ONCE], self._unasked[_ASKED_AT_ONCE:]
-        self._unanswered, self._timeout_at_s = set(asked), now_s + ANSWERS_WAIT_S
+        asked = self._unasked[:_ASKED_AT_ONCE]
+        self._unasked = self._unasked[_ASKED_AT_ONCE:]
+        self._unanswered = set(asked)
+        self._timeout_at_s = now_s + ANSWERS_WAIT_S
         return list(map(AskStatus, asked))
 
     def concludes(self, now_s: float) -> bool:
@@ -74,15 +77,18 @@ class Census:
             return False
         if self._unasked and len(self.active) < ASKED_MAX:
             return False
-        self._unasked, self._unanswered = None, set()
-        self._is_wanted, self._allowed_at_s = False, now_s + CHECK_S
+        self._unasked = None
+        self._unanswered = set()
+        self._is_wanted = False
+        self._allowed_at_s = now_s + CHECK_S
         return True
 
     def _next_polled(self, peers: Sequence[PeerID]) -> list[PeerID]:
         if len(self._unpolled) < ASKED_MAX:
             others = [peer for peer in peers if peer not in self._unpolled]
             self._unpolled += self._rng.sample(others, len(others))
-        polled, self._unpolled = self._unpolled[:ASKED_MAX], self._unpolled[ASKED_MAX:]
+        polled = self._unpolled[:ASKED_MAX]
+        self._unpolled = self._unpolled[ASKED_MAX:]
         return polled
 
     def _waits(self, now_s: float) -> bool:

@@ -431,7 +431,8 @@ class Collective:
         fragment = self.fragments[event.fragment]
         if fragment.round != "averaging" or fragment.round_version != event.version:
             return [DropMean(event.fragment)]
-        fragment.round, fragment.group = "arrived", event.group
+        fragment.round = "arrived"
+        fragment.group = event.group
         return ()
 
     def _round_missed(self, event: RoundMissed) -> Sequence[CollectiveEffect]:
@@ -466,7 +467,8 @@ class Collective:
     def _job_done(
         self, event: Trained | RoundBegun | MeanApplied | RolledBack | OuterTaken | StateAdopted
     ) -> Sequence[CollectiveEffect]:
-        job, self._job = self._job, None
+        job = self._job
+        self._job = None
         if job is None or not isinstance(event, ANSWER_TO[type(job)]):
             raise LocalProtocolError(f"{type(event).__name__} answers no job: {job}")
         match event:
@@ -504,7 +506,8 @@ class Collective:
             self.step = self._schedule.steps
         elif taken.version < self._schedule.steps:
             # Continue with the members' next round. Our own count may be behind it, or ahead.
-            fragment.round_version, fragment.cancelled = taken.version, 0
+            fragment.round_version = taken.version
+            fragment.cancelled = 0
             due = self._schedule.next_due(index, max(taken.version, taken.step - 1))
             self.step = max(taken.version, min(self.step, due))
 
@@ -714,7 +717,8 @@ class Collective:
             if self._stopping.follows(fragment.group):
                 return TakeOuter(index)
             if self.contacts and not self._is_unsure() and not self.progress.is_after(index):
-                fragment.called_to, self.step = due, max(self.step, due)
+                fragment.called_to = due
+                self.step = max(self.step, due)
                 return self._begin(index)
         return None
 

@@ -37,7 +37,8 @@ def _layer_of(name: str) -> str:
 def _sequential(sizes: dict[str, int], count: int) -> list[list[str]]:
     """Split between consecutive layers into fragments of similar size."""
     fragments: list[list[str]] = [[] for _ in range(count)]
-    whole, start = sum(sizes.values()), 0
+    whole = sum(sizes.values())
+    start = 0
     for layer, size in sizes.items():
         middle = start + size / 2
         fragments[min(count - 1, int(middle * count / whole))].append(layer)

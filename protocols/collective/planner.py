@@ -97,7 +97,8 @@ def exceeds(budget: Budget, plan: Plan) -> bool:
 def resumed_plan(budget: Budget, plan: Plan, version: int) -> Plan:
     """Replace a plan that was made for another length: its members share one global batch."""
     work = budget.batch if version < budget.steps else 0
-    shares, cursor = [], plan.cursor
+    shares = []
+    cursor = plan.cursor
     for index, share in enumerate(plan.shares):
         count = len(range(index, work, len(plan.shares)))
         shares.append(replace(share, target=count, start=cursor, count=count, backlog=0))
@@ -154,11 +155,13 @@ def next_plan(
         n + b * math.ceil(overlap * n / b) for b, n in zip(setup.batches, targets, strict=True)
     ]
     ends_at = max(version + 1, (done + sum(targets)) // budget.batch)
-    is_last, left = ends_at >= budget.steps, budget.samples - done
+    is_last = ends_at >= budget.steps
+    left = budget.samples - done
     if is_last or sum(wanted) > left:
         wanted = [-(-left * target // sum(targets)) for target in targets]
 
-    shares, cursor = [], plan.cursor % _POSITIONS
+    shares = []
+    cursor = plan.cursor % _POSITIONS
     free = max(0, left - sum(member.report.backlog for member in members))
     for member, batch, target, want in zip(members, setup.batches, targets, wanted, strict=True):
         backlog = member.report.backlog
@@ -175,7 +178,8 @@ def next_plan(
             boost=member.boost,
         )
         shares.append(share)
-        cursor, free = cursor + count, free - count
+        cursor = cursor + count
+        free = free - count
     steps_s = [m.cost.step_s(share.batch) for m, share in zip(members, shares, strict=True)]
     length = sum(share.target for share in shares) / sum(setup.targets)
     return outer_rates(budget.recipe, credited), Plan(
@@ -210,14 +214,16 @@ def _members(plan: Plan, reports: Mapping[bytes, Report]) -> list[_Member]:
     ranked = sorted(measured, key=lambda name: measured[name].sample_s)
     members = []
     for name in (*shares, *sorted(reports.keys() - shares.keys())):
-        report, share = reports[name], shares.get(name)
+        report = reports[name]
+        share = shares.get(name)
         assigned = share.backlog + share.count if share else 0
         samples = min(report.samples, assigned)
         report = replace(report, samples=samples, backlog=min(report.backlog, assigned - samples))
         if len(shares) < len(plan.shares):  # an absent member may have caused the recent delays
             report = replace(report, link_s=report.best_link_s)
         others = [measured[other] for other in ranked if other != name]
-        cost, boost = measured.get(name, Cost(1.0)), 1.0
+        cost = measured.get(name, Cost(1.0))
+        boost = 1.0
         if others:
             usual = others[len(others) // 2]
             claimed = measured.get(name, usual)

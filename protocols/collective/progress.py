@@ -296,7 +296,8 @@ class PeerProgress:
         if self._state == "asking" and (not self._asked or now_s >= self.wake_at_s):
             if self._awaits_starting_member(max((own.version for own in mine), default=0)):
                 self._resume_polls -= 1
-                self._state, self.wake_at_s = "waiting", now_s + RESUME_POLL_S
+                self._state = "waiting"
+                self.wake_at_s = now_s + RESUME_POLL_S
             else:
                 self._conclude(now_s, mine)
         return self._fetch(now_s) if self._state == "fetching" else []
@@ -379,7 +380,8 @@ class PeerProgress:
     ) -> None:
         """A step counts only with a state that we have or are about to adopt."""
         if self.rivals and not self._behind:
-            rivals, version = self.rivals, mine[0].version
+            rivals = self.rivals
+            version = mine[0].version
             said = {
                 peer: status
                 for peer, status in said.items()
@@ -427,7 +429,8 @@ class PeerProgress:
         for index, wanted in self._wanted.items():
             if wanted.donors:
                 self._fetching = index
-                donor, verdict = wanted.donors.pop(), wanted.verdict
+                donor = wanted.donors.pop()
+                verdict = wanted.verdict
                 others = tuple(peer for peer in verdict.donors if peer != donor)[:WITNESSES_MAX]
                 repairs = index in self.repairs
                 return [

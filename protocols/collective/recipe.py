@@ -121,10 +121,12 @@ def _lengths(
 
 def _climb(setups: Iterator[Setup]) -> Setup:
     """Return the best of a series that rises and then falls, apart from rounding."""
-    best, worse = next(setups), 0
+    best = next(setups)
+    worse = 0
     for setup in setups:
         if setup.useful_samples_per_s > best.useful_samples_per_s:
-            best, worse = setup, 0
+            best = setup
+            worse = 0
         elif (worse := worse + 1) > 1:
             break
     return best
@@ -141,7 +143,9 @@ def _setup(
     targets = tuple(count * batch for count, batch in zip(counts, batches, strict=True))
     compute_s = max(count * step_s for count, step_s in zip(counts, steps_s, strict=True))
     hidden_s = (1 - _OVERLAP_COST) * min(link_s, OVERLAP_MAX * compute_s)
-    recipe, peers, rounds = budget.recipe, effective_peers(targets), budget.samples / sum(targets)
+    recipe = budget.recipe
+    peers = effective_peers(targets)
+    rounds = budget.samples / sum(targets)
     # Long runs are limited by the batch size itself rather than by the number of steps.
     needed = max(recipe.steps_needed, 0.05 * budget.steps)
     by_batch = (1 + needed / budget.steps) / (1 + needed / min(budget.steps, rounds * steps))

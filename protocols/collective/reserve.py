@@ -115,14 +115,16 @@ class SampledCollective(AdaptiveCollective):
     def _take(self, event: CollectiveEvent) -> Sequence[CollectiveEffect]:
         match event:
             case ContactsFound(now_s, peers):
-                was_crowded, others = self._is_crowded, sorted(set(peers) - {self._own})
+                was_crowded = self._is_crowded
+                others = sorted(set(peers) - {self._own})
                 self._everybody = tuple(p for p in others if not self._stopping.has_gone(now_s, p))
                 self._failed_s = {p: self._failed_s[p] for p in others if p in self._failed_s}
                 if self._is_crowded:
                     if not was_crowded:
                         self._became_crowded(now_s)
                     return ()
-                self._is_asleep, self._contacts_for = False, None
+                self._is_asleep = False
+                self._contacts_for = None
             case StatusAnswered(now_s, peer, status):
                 self._failed_s.pop(peer, None)
                 if self._is_asleep:
@@ -131,7 +133,8 @@ class SampledCollective(AdaptiveCollective):
                     self._failed_s[peer] = now_s
                     self._contacts_for = None
             case StatusFailed(now_s, peer):
-                self._failed_s[peer], self._contacts_for = now_s, None
+                self._failed_s[peer] = now_s
+                self._contacts_for = None
                 self._census.answered(peer, is_active=False)
         return super()._take(event)
 
@@ -176,7 +179,8 @@ class SampledCollective(AdaptiveCollective):
         if not self._is_crowded:
             return super()._ask(now_s)
         if self._is_asleep and self._census.concludes(now_s):
-            self._is_asleep, self._invited_s = False, now_s
+            self._is_asleep = False
+            self._invited_s = now_s
             self.progress.start_joining(now_s, counts=self._kept or self.ready)
         elif self.in_reserve and self._is_idle(now_s):
             self._is_asleep = True
@@ -184,7 +188,8 @@ class SampledCollective(AdaptiveCollective):
         if (
             basis := (self._everybody, self.plan, self.ready, self._is_asleep)
         ) != self._contacts_for:
-            self._contacts_for, self.contacts = basis, self._chosen_contacts(now_s)
+            self._contacts_for = basis
+            self.contacts = self._chosen_contacts(now_s)
         if self._is_asleep and not self._is_leaving:
             return [*self._census.questions(now_s, self._everybody)]
         return super()._ask(now_s)
@@ -199,7 +204,8 @@ class SampledCollective(AdaptiveCollective):
         peers = [peer for peer in self._everybody if not self._stopping.has_gone(now_s, peer)]
         if self._is_over:
             return tuple(peers)
-        seats, known = self._seats, set(self.contacts)
+        seats = self._seats
+        known = set(self.contacts)
         chosen = {peer for peer in peers if member_name(peer) in seats}
         if not self._has_seat:
             sources = self._census.active or self._census.holders

@@ -46,7 +46,9 @@ class Rivals:
     """
 
     def __init__(self, *, lead: int, steps: int, is_member: Callable[[PeerID], bool]) -> None:
-        self._lead, self._steps, self._is_member = lead, steps, is_member
+        self._lead = lead
+        self._steps = steps
+        self._is_member = is_member
         self._failures: dict[PeerID, _Failure] = {}
         self._stances: dict[PeerID, Stance] = {}
         self.claimants: set[PeerID] = set()

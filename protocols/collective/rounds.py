@@ -107,7 +107,9 @@ class Fragment:
 
     def adopt(self, version: int, hashes: tuple[bytes, ...], *, counted: bool) -> None:
         """Adopt a member's outer state, and keep the local steps that it does not include."""
-        self.version, self.hashes, self.called_to = version, hashes[:HISTORY_MAX], 0
+        self.version = version
+        self.hashes = hashes[:HISTORY_MAX]
+        self.called_to = 0
         if counted:
             self.trained -= self.submitted
             self.may_count = 0

@@ -138,7 +138,8 @@ class Noise:
         self._cosines: Mapping[PeerID, float] = {}
 
     def observe(self, cosines: Mapping[PeerID, float]) -> None:
-        earlier, self._cosines = self._cosines, cosines
+        earlier = self._cosines
+        self._cosines = cosines
         if changes := [now - earlier[peer] for peer, now in cosines.items() if peer in earlier]:
             trend = statistics.median(changes) if len(changes) > 4 else 0.0
             usual = statistics.median_high(abs(change - trend) for change in changes)

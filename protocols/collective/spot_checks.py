@@ -75,7 +75,9 @@ class Verifier:
     """
 
     def __init__(self, own: bytes, budget: Budget, rng: random.Random) -> None:
-        self._own, self._budget, self._rng = own, budget, rng
+        self._own = own
+        self._budget = budget
+        self._rng = rng
         self._records: dict[bytes, _Record] = {}
         """The least recently seen first."""
         self._assigned: dict[bytes, tuple[range, ...]] = {}
@@ -118,7 +120,8 @@ class Verifier:
         return SpotCheck(name, pairs, record.score or 0.0, bounds)
 
     def checked(self, check: SpotCheck, wins: Sequence[bool]) -> None:
-        record, score = self._records[check.name], check.score_after(wins)
+        record = self._records[check.name]
+        score = check.score_after(wins)
         low, high = check.bounds
         record.score = score if low < score < high else None
         if record.score is None and record.is_confirmed != (score >= high):
@@ -143,7 +146,8 @@ def _is_fast(share: Share, report: Report) -> bool:
 
 def _assigned(share: Share, earlier: Sequence[range]) -> tuple[range, ...]:
     """Return a share's known positions in training order. Its backlog ends the earlier ones."""
-    found, missing = [range(share.start, share.start + share.count)], share.backlog
+    found = [range(share.start, share.start + share.count)]
+    missing = share.backlog
     for positions in reversed(earlier[-_RANGES_MAX:]):
         found.append(positions[max(0, len(positions) - missing) :])
         missing -= len(found[-1])

@@ -111,7 +111,8 @@ class Trust:
             if peer not in faults:
                 record.faults = max(0.0, record.faults - _FORGIVEN)
                 if not record.faults and record.suspended_until <= self.rounds:
-                    record.distrusted, record.suspensions = False, 0
+                    record.distrusted = False
+                    record.suspensions = 0
         for peer, fault in faults.items():
             if peer != self._own and peer not in self.suspended:
                 record = self._record(peer)

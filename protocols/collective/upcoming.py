@@ -22,10 +22,13 @@ def upcoming(
     end = last_position(budget, plan)
     first = plan.shares[0].start if plan.shares else plan.cursor
     span = plan.cursor - first
-    start, count = span // 2, span // 2
+    start = span // 2
+    count = span // 2
     if share is not None and plan.shares:
-        start, count = share.start - first, share.count
-    start, margin = plan.cursor + start, max(margin, count)
+        start = share.start - first
+        count = share.count
+    start = plan.cursor + start
+    margin = max(margin, count)
     guesses = (start, start + count + margin), (max(plan.cursor, start - margin), start)
     return [*assigned, *(range(low, min(high, end)) for low, high in guesses)]
 

@@ -58,7 +58,8 @@ class Workload:
         return tuple(taken)
 
     def averaged(self) -> None:
-        self.samples, self.submitted = self.samples - self.submitted, 0
+        self.samples = self.samples - self.submitted
+        self.submitted = 0
 
     def rolled_back(self, *, in_transit: bool) -> None:
         """The local model has lost its work. An outer gradient in flight still counts."""
@@ -95,7 +96,8 @@ class Workload:
         )
 
     def submit(self, *, joining: bool) -> Report:
-        self.submitted, cost = self.samples, self.cost
+        self.submitted = self.samples
+        cost = self.cost
         linked = len(self._links_s) > 1  # the first round includes connecting
         return Report(
             samples=self.samples,

@@ -97,8 +97,10 @@ class Ledger:
         """Resume from a stored state. Work that a rewind has discarded stays credited."""
         self._terms = terms
         self._entries = {entry.peer: entry for entry in state.entries}
-        self._own_samples, self._own_step = state.own_samples, state.own_step
-        self._step, self._rewound_steps = state.step, state.rewound_steps
+        self._own_samples = state.own_samples
+        self._own_step = state.own_step
+        self._step = state.step
+        self._rewound_steps = state.rewound_steps
         origin = terms.phase if terms.origin is None else terms.origin
         is_restart = not origin <= state.phase <= terms.phase
         if is_restart:
@@ -161,10 +163,12 @@ class Ledger:
         """
         if not self.is_open:
             return
-        self._step, parted_at = step, min(parted_at, step)
+        self._step = step
+        parted_at = min(parted_at, step)
         own = self._own_totals.at(parted_at)
         self._own_totals.reset(own)
-        self._own_samples, self._own_step = own.samples, min(self._own_step, parted_at)
+        self._own_samples = own.samples
+        self._own_step = min(self._own_step, parted_at)
         for peer, entry in list(self._entries.items()):
             if self._step_in_phase(entry) > parted_at:
                 kept = self._totals[peer].at(parted_at)
@@ -199,7 +203,8 @@ class Ledger:
             if terms.stepping != "shared":
                 count = min(count, (step - self._counted_until(peer)) * terms.batch)
             if peer == terms.me and step > self._own_step:
-                self._own_samples, self._own_step = self._own_samples + max(0, count), step
+                self._own_samples = self._own_samples + max(0, count)
+                self._own_step = step
                 self._own_totals.add(step, max(0, count))
             if samples.keys() != {terms.me}:
                 self._credit(peer, step - 1, step, count)
@@ -224,7 +229,8 @@ class Ledger:
         return entry.step if entry.phase == self.terms.phase else 0
 
     def _credit(self, peer: PeerID, since: int, step: int, samples: float) -> None:
-        entry, phase = self._entries[peer], self.terms.phase
+        entry = self._entries[peer]
+        phase = self.terms.phase
         if samples > 0 and (phase, step) > entry.position:
             self._update(peer, samples=entry.samples + samples, phase=phase, step=step)
             self._totals[peer].add(step, samples)
@@ -289,7 +295,8 @@ class Ledger:
 
     def _fit(self, extra: Mapping[PeerID, float]) -> dict[PeerID, float]:
         """Reduce additional work to what the run's progress leaves unattributed."""
-        terms, entries = self.terms, self._entries
+        terms = self.terms
+        entries = self._entries
         steps = terms.steps if terms.stepping == "independent" else min(self._step, terms.steps)
         total = float((steps + self._rewound_steps) * terms.batch)
         if terms.stepping != "shared":

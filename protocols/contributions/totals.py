@@ -55,7 +55,8 @@ class Totals:
         """Drop the point that holds the least work for its age. One before an absence stays."""
         if len(self._totals) <= POINTS_MAX:
             return
-        steps, totals = sorted(self._totals), self._totals
+        steps = sorted(self._totals)
+        totals = self._totals
 
         def loss(index: int) -> float:
             before, step, after = steps[index - 1 : index + 2]

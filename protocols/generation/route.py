@@ -127,7 +127,9 @@ class Route:
         if self._stage == 0:
             self.position += feed.count
         if self.position > self._reached:
-            self._reached, self._stuck_s, self._lead = self.position, math.inf, 0
+            self._reached = self.position
+            self._stuck_s = math.inf
+            self._lead = 0
 
     def failed(self, now_s: float, peer: PeerID, code: ErrorCode, reason: str) -> None:
         if code == "step-ahead" and self.holders[self._stage][:1] == [peer]:
@@ -183,4 +185,6 @@ class Route:
         self._rewind()
 
     def _rewind(self) -> None:
-        self.position, self._stage, self._ahead_s = 0, 0, math.inf
+        self.position = 0
+        self._stage = 0
+        self._ahead_s = math.inf

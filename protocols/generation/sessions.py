@@ -70,7 +70,8 @@ class Sessions(Generic[Cache]):
         if old is not None and old.weights == call.weights:
             old.used_s = now_s
             return
-        wanted, account = call.weights.step, peer if hosts else None
+        wanted = call.weights.step
+        account = peer if hosts else None
         if wanted is not None and wanted < step and wanted not in self.steps:
             raise RefusedError("step-passed", f"the weights of step {wanted} are gone")
         others = [session for session in self._open.values() if session is not old]
@@ -102,13 +103,16 @@ class Sessions(Generic[Cache]):
             )
         if call.position == 0:
             session.cache = None
-        session.length, session.computing = length, True
+        session.length = length
+        session.computing = True
         session.cache_bytes += more
         return session
 
     def finish(self, now_s: float, session: Session[Cache], cache: Cache | None) -> None:
         """End a call. Pass None if it failed: some layers may have cached its tokens."""
-        session.used_s, session.computing, session.cache = now_s, False, cache
+        session.used_s = now_s
+        session.computing = False
+        session.cache = cache
         if cache is None:
             session.length = session.cache_bytes = 0
 

@@ -48,5 +48,6 @@ class CatchingUp:
 
     def averaged(self) -> bool:
         """Note an average with its model. Return whether the model may still be stale."""
-        was_behind, self.parts = self.parts > 0, max(0, self.parts - 1)
+        was_behind = self.parts > 0
+        self.parts = max(0, self.parts - 1)
         return was_behind

@@ -123,11 +123,23 @@ class ModelFailed:
 
 
 GossipEvent: TypeAlias = (
-    Tick | Received | PeerDown | ContactsFound | DrainWanted
-    | Trained | SnapshotTaken | Averaged | RolledBack
-    | ModelArrived | PushAnswered | PushFailed
-    | OfferAnswered | OfferFailed | ModelFetched | ModelFailed
-)  # fmt: skip
+    Tick
+    | Received
+    | PeerDown
+    | ContactsFound
+    | DrainWanted
+    | Trained
+    | SnapshotTaken
+    | Averaged
+    | RolledBack
+    | ModelArrived
+    | PushAnswered
+    | PushFailed
+    | OfferAnswered
+    | OfferFailed
+    | ModelFetched
+    | ModelFailed
+)
 
 
 # --- effects: work on our model, one at a time, each answered by its event before the next ---
@@ -223,6 +235,18 @@ class FetchModel:
 
 
 GossipEffect: TypeAlias = (
-    Send | Blame | TrainBatch | TakeSnapshot | AverageModels | RollBack | AdoptModel
-    | PushModel | AnswerPush | DropModel | AskOffer | FetchModel | LookForContacts | Left
-)  # fmt: skip
+    Send
+    | Blame
+    | TrainBatch
+    | TakeSnapshot
+    | AverageModels
+    | RollBack
+    | AdoptModel
+    | PushModel
+    | AnswerPush
+    | DropModel
+    | AskOffer
+    | FetchModel
+    | LookForContacts
+    | Left
+)

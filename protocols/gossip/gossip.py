@@ -412,7 +412,8 @@ class Gossip:
         return None if self.waits_for_peers else TrainBatch()
 
     def _average(self, part: int) -> AverageModels:
-        models, neighbours = self._inbox.take(part), self.neighbourhood.in_order()
+        models = self._inbox.take(part)
+        neighbours = self.neighbourhood.in_order()
         senders = dict(models)
         doubtful = [peer for peer, n in neighbours if peer in senders and n.catching_up.averaged()]
         return AverageModels(part, models, tuple(doubtful))
@@ -423,7 +424,8 @@ class Gossip:
 
     def _ready(self, part: int) -> bool:
         """Tell whether to average a part now. At least one batch is trained between two averages of it."""
-        count, since = self._inbox.count(part), self._since_average[part]
+        count = self._inbox.count(part)
+        since = self._since_average[part]
         if not count or not since:
             return False
         if count >= self._spec.enough(self.neighbourhood.exchanging):

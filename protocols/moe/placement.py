@@ -252,7 +252,8 @@ class Placement:
         self._host_records = host_records
         effects: list[Effect] = []
         for uid, memory in self._memory.items():
-            live, own = self._live_host_records(uid), self.own.get(uid)
+            live = self._live_host_records(uid)
+            own = self.own.get(uid)
             # Only the first record counts: the other hosts have been replaced.
             for host_record in host_records.get(uid, ())[:1]:
                 if own is None or host_record < HostRecord(own.epoch, self.me):
@@ -366,7 +367,8 @@ class Placement:
         return FindSnapshots(uid, tuple(asked))
 
     def _offers_found(self, event: OffersFound) -> Sequence[Effect]:
-        uid, memory = event.uid, self._memory[event.uid]
+        uid = event.uid
+        memory = self._memory[event.uid]
         if self._busy[uid] == "take back":
             return self._own_found(event)
         if memory.missing_since_s is None:  # it has found a host meanwhile
@@ -386,7 +388,8 @@ class Placement:
 
     def _own_found(self, event: OffersFound) -> Sequence[Effect]:
         """Resume from the newest copy of our former expert, or the next one if that fetch failed."""
-        uid, memory = event.uid, self._memory[event.uid]
+        uid = event.uid
+        memory = self._memory[event.uid]
         found = self._returning.newest_of_ours(event, memory)
         live = self._live_host_records(uid)
         if found is not None and self._returning.asks_again(event, live):
@@ -457,7 +460,8 @@ class Placement:
 
     def _rebalance(self, now_s: float) -> Sequence[Effect]:
         """Move one expert to the least loaded node, if we are above our share and it is below."""
-        loads, mine = self._loads(), len(self.own)
+        loads = self._loads()
+        mine = len(self.own)
         fair = len(self.uids) / max(1, len(self._live_capacities()))
         least = self._least(now_s)
         if least is None or mine <= fair or loads[least] + 2 > mine or self._taking:
@@ -479,7 +483,8 @@ class Placement:
 
     def _least(self, now_s: float) -> PeerID | None:
         """Return the least loaded node that has spare capacity."""
-        capacities, loads = self._live_capacities(), self._loads()
+        capacities = self._live_capacities()
+        loads = self._loads()
         free = (node for node in self._takers(now_s, capacities) if loads[node] < capacities[node])
         return min(free, key=lambda node: (loads[node], node), default=None)
 
@@ -489,7 +494,8 @@ class Placement:
 
     def _hand_over_all(self, now_s: float) -> Sequence[Effect]:
         """Hand all experts to the least loaded nodes, a few at a time. Snapshot those that do not fit."""
-        capacities, loads = self._live_capacities(), self._loads()
+        capacities = self._live_capacities()
+        loads = self._loads()
         full = not any(loads[node] < capacity for node, capacity in capacities.items())
         takers = self._takers(now_s, capacities)
         effects: list[Effect] = []
@@ -515,7 +521,8 @@ class Placement:
             if own.final and (own.safe or now_s < own.snapshot_due_s):
                 continue
             wanted = self._snapshot(uid, own)
-            own.final, own.safe = True, not wanted  # no keeper is available
+            own.final = True
+            own.safe = not wanted  # no keeper is available
             own.snapshot_due_s = now_s + self.snapshot_every_s
             effects += wanted
         return effects

@@ -356,7 +356,9 @@ class Replicas:
         return ()
 
     def _appointed(self, event: Appointed) -> Sequence[Effect]:
-        uid, generation, peer = event.appoint.uid, event.appoint.epoch, event.appoint.peer
+        uid = event.appoint.uid
+        generation = event.appoint.epoch
+        peer = event.appoint.peer
         self._appointing.discard(uid)
         own = self.own.get(uid)
         if not event.taken:
@@ -385,7 +387,8 @@ class Replicas:
     # --- as a replica ---
 
     def _offered(self, event: Offered) -> Sequence[Effect]:
-        uid, offer = event.uid, event.offer
+        uid = event.uid
+        offer = event.offer
         rightful = self._host_records.get(uid, ())[:1]
         if (
             self._leaving

@@ -89,7 +89,8 @@ class Returning:
             memory.before = frozenset(memory.hosts)
             memory.epoch = max(memory.hosts, default=0)
             if offer is not None and offer.host == self.me and _is_last(offer, memory):
-                self.ours[uid], self._versions[uid] = offer.epoch, offer.version
+                self.ours[uid] = offer.epoch
+                self._versions[uid] = offer.version
                 self._generations[uid] = {offer.epoch}
         if seen or offers:
             self.until_s = self._compares_until_s = now_s + RETURN_S

@@ -66,7 +66,8 @@ class BeamSearch:
 
     def proceed(self, view: PrefixView, now_s: float) -> Step:
         """Descend the grid as far as the cached view allows."""
-        layer, scores = self._grid.layer, self._scores
+        layer = self._grid.layer
+        scores = self._scores
         places: list[tuple[float, Place]] = [(0.0, ())]
         if len(scores) > 1:
             first = [(score, (u,)) for u, score in enumerate(scores[0])]

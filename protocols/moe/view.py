@@ -149,7 +149,9 @@ class PrefixView:
         replicas: Mapping[ExpertUID, tuple[PeerID, ...]] | None = None,
     ) -> None:
         """Set this node's experts, with generations and replicas. Takes effect without the DHT."""
-        self._me, self._own, self._own_replicas = me, dict(experts), dict(replicas or {})
+        self._me = me
+        self._own = dict(experts)
+        self._own_replicas = dict(replicas or {})
 
     # --- reading ---
 

@@ -41,7 +41,9 @@ class Announcer:
         """Return the announcement to publish now, if any. Each is returned once."""
         if self._untold is None or now_s < self._spread_s + self._pause_s:
             return None
-        announcement, self._untold, self._spread_s = Announcement(self._untold), None, now_s
+        announcement = Announcement(self._untold)
+        self._untold = None
+        self._spread_s = now_s
         return announcement
 
     def remember(self, peer: PeerID) -> None:

@@ -57,7 +57,8 @@ class Balance:
         ]
         found: dict[PeerID, int] = {}
         while len(free) > 1:
-            slow, fast = free[0], free.pop()
+            slow = free[0]
+            fast = free.pop()
             exchange = _exchange(staffing, slow, fast)
             if exchange:
                 found |= exchange
@@ -70,7 +71,8 @@ class Balance:
 def _exchange(staffing: Staffing, slow: int, fast: int) -> dict[PeerID, int]:
     """Choose a member to move to the slower stage and, for a swap, one to move to the faster stage."""
     gap = staffing.speed(fast) - staffing.speed(slow)
-    givers, takers = staffing.staying(fast), staffing.staying(slow)
+    givers = staffing.staying(fast)
+    takers = staffing.staying(slow)
     movers = [status for status in givers if status.can_host(slow)]
     returners = [status for status in takers if status.can_host(fast)]
     if movers and len(givers) > _STAY_MIN:

@@ -173,9 +173,13 @@ class ChunkCall(PartCall):
 
 
 _STAGE_CALLS: dict[str, type[Any]] = {
-    "work": WorkCall, "settle": SettleCall, "claim": ClaimCall, "handed": DirectCall, "fetch": FetchCall,
+    "work": WorkCall,
+    "settle": SettleCall,
+    "claim": ClaimCall,
+    "handed": DirectCall,
+    "fetch": FetchCall,
     "push": PushCall,
-}  # fmt: skip
+}
 
 
 def stage_call_untrusted(data: Any) -> StageCall:

@@ -93,7 +93,8 @@ class Candidacy:
         self._promises[peer] = promise
         if not view.is_quorum(self._promises.keys()):
             return None
-        promises, self._promises = self._promises, {}
+        promises = self._promises
+        self._promises = {}
         self.ballot = self.stand_at_s = None
         return promises
 

@@ -142,9 +142,21 @@ class StopWanted:
 
 
 Event: TypeAlias = (
-    Received | Tick | PeerDown | ContactsFound | Heard | TallyChanged | ReduceFinished | ReduceFailed
-    | StateLoaded | FetchFailed | DrainWanted | StopWanted | FoundFalse | Progressed
-)  # fmt: skip
+    Received
+    | Tick
+    | PeerDown
+    | ContactsFound
+    | Heard
+    | TallyChanged
+    | ReduceFinished
+    | ReduceFailed
+    | StateLoaded
+    | FetchFailed
+    | DrainWanted
+    | StopWanted
+    | FoundFalse
+    | Progressed
+)
 
 
 # --- effects ---
@@ -201,7 +213,8 @@ class Admitted:
         """Return the donors that remain at this stage. A restarted donor is excluded, because it must fetch the state itself."""
         found = []
         for peer in self.donors:
-            then, now = self.record.view.find(peer), view.find(peer)
+            then = self.record.view.find(peer)
+            now = view.find(peer)
             if then is not None and now is not None and now.stage == self.stage:
                 found += [peer] if now.incarnation == then.incarnation else []
         return found

@@ -35,7 +35,8 @@ class History:
         """Return the records from index `first` that fit in one message, or None if there are none."""
         if not self._records or first > self._records[-1].index:
             return None
-        newest, oldest = self._records[-1].index, self._records[0].index
+        newest = self._records[-1].index
+        oldest = self._records[0].index
         limit = max(1, _MEMBERS_PER_MESSAGE // (1 + len(self._records[-1].members)))
         start = max(first, oldest) - oldest
         wanted = tuple(self._records)[start : start + limit]

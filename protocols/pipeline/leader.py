@@ -148,7 +148,10 @@ class Leader:
         if any(peer not in view for peer in self._view):
             self._stall.member_left(now_s)
         self._ungreeted |= {m.peer for m in view.members if m.since == record.index} - {self.me}
-        self._record, self._view, self._digest, self.ballot = record, view, digest, ballot
+        self._record = record
+        self._view = view
+        self._digest = digest
+        self.ballot = ballot
         self._detector.watch(now_s, (member.peer for member in view.members))
         self._members.begin(now_s, record, fresh_step=fresh_step)
         if fresh_step:
@@ -249,7 +252,8 @@ class Leader:
 
     def take_decided(self) -> Record | None:
         """Return a record that has just been decided, once."""
-        decided, self._decided = self._decided, None
+        decided = self._decided
+        self._decided = None
         return decided
 
     def audience(self, decided: Record) -> list[PeerID]:
@@ -422,7 +426,8 @@ class Leader:
             else set()
         )
         if self._members.can_decide_without(gone | late):
-            gone, late = gone | late, set()
+            gone = gone | late
+            late = set()
         elif not self._members.can_decide_without(gone):
             # The rest are no quorum. The silent ones may only be partitioned, and removing them would end the run.
             self.heard_too_few = True
@@ -514,7 +519,8 @@ class Leader:
 
     def _ask_to_reduce(self) -> list[Effect]:
         """Send Reduce to the members that have not finished reducing."""
-        index, step = self._record.index + 1, self._record.step + 1
+        index = self._record.index + 1
+        step = self._record.step + 1
         counted = {tally.peer: tally for tally in self._members.tallies()}
         messages = {}
         for stage in range(self.settings.stages):
@@ -614,7 +620,8 @@ class Leader:
 
     def _propose(self, record: Record) -> list[Effect]:
         self.phase = Phase.PROPOSING
-        self._proposal, self._accepted = record, set()
+        self._proposal = record
+        self._accepted = set()
         return self._ask_accepts(record)
 
     def _ask_accepts(self, record: Record) -> list[Effect]:
@@ -627,13 +634,15 @@ class Leader:
         self._accepted.add(peer)
         enough = 2 * len(self._accepted) >= len(self._view)
         if enough and self._proposal is not None and self._view.is_quorum(self._accepted):
-            self._decided, self._proposal = self._proposal, None
+            self._decided = self._proposal
+            self._proposal = None
         return []
 
     def _beat(self, now_s: float) -> list[Effect]:
         """Send heartbeats. The pace slows while there is no work, and a change of pace is sent at once."""
         pace = self.settings.calm_pace if self.calm else 1
-        ungreeted, self._ungreeted = self._ungreeted, set()
+        ungreeted = self._ungreeted
+        self._ungreeted = set()
         if pace != self._pace:
             self._pace = pace
             self._detector.set_pace(now_s, pace)
@@ -650,7 +659,8 @@ class Leader:
     def _heartbeats(self) -> list[Effect]:
         peers = {member.peer for member in self._view.members} | set(self.leases.trainers())
         peers.discard(self.me)
-        beat, stay = self._heartbeat(), self._heartbeat(stay=True)
+        beat = self._heartbeat()
+        stay = self._heartbeat(stay=True)
         leaving = [p for p, report in self._members.reports.items() if report.leaving]
         staying = self._members.must_stay(leaving)
         return [Send(peer, stay if peer in staying else beat) for peer in sorted(peers)]

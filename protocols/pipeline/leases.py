@@ -188,7 +188,8 @@ class Leases:
         """
         if now_s < self._none_overdue_until_s:
             return 0
-        overdue, next_s = 0, math.inf
+        overdue = 0
+        next_s = math.inf
         for microbatch in ids_of(needed):
             assigned = self._assigned[microbatch]
             lease_s = self._lease_s * 2 ** min(assigned.times - 1, _DOUBLINGS_MAX)

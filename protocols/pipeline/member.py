@@ -240,7 +240,8 @@ class Ledger:
 
     def start(self) -> list[Effect]:
         """Return the initial effects. Call this once."""
-        effects, self._startup = self._startup, []
+        effects = self._startup
+        self._startup = []
         return effects
 
     def handle(self, event: Event) -> list[Effect]:
@@ -486,7 +487,8 @@ class Ledger:
 
     def _learn(self, now_s: float, record: Record) -> list[Effect]:
         """Apply a decided record, which may commit a step, or admit, fence or remove this member."""
-        before, last = self.member, self.record
+        before = self.member
+        last = self.record
         effects: list[Effect] = [Learned(record)]
         if before is not None and record.commits_step:
             if self._holds_gradient_of(record, before.stage):
@@ -510,7 +512,8 @@ class Ledger:
         if record.lead == self.me:
             return effects + self._go_on_leading(now_s, record)
         self.lead = None
-        early, self._early = self._early, None
+        early = self._early
+        self._early = None
         if early is not None and early[1].index == record.index + 1:
             # Otherwise the others would wait until the leader repeats its request.
             return effects + self._about_next_record(now_s, *early)
@@ -633,7 +636,8 @@ class Ledger:
             self._candidacy.calm()
             self._detector.set_pace(now_s, message.pace)
             self.asked_to_stay = message.stay
-            speed, leader = self._own_speed(), self._promised.peer
+            speed = self._own_speed()
+            leader = self._promised.peer
             return self._report() + ([Send(leader, speed)] if speed is not None else [])
         return []
 
@@ -701,7 +705,8 @@ class Ledger:
             answer = Refused(message.index, message.ballot, self._promised, refusal[:200])
             return [Send(peer, answer)]
         self._follow(message.ballot)
-        self._accepted_at, self._accepted = message.ballot, message.record
+        self._accepted_at = message.ballot
+        self._accepted = message.record
         return [Send(peer, Accepted(message.index, message.ballot))]
 
     def _why_not_accept(self, peer: PeerID, message: Accept) -> str | None:

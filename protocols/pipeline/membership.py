@@ -71,8 +71,10 @@ class Membership:
 
     def begin(self, now_s: float, record: Record, *, fresh_step: bool) -> None:
         """Update the state for the members of a new record."""
-        before, view = self._view, record.view
-        self._record, self._view = record, view
+        before = self._view
+        view = record.view
+        self._record = record
+        self._view = view
         for member in view.members:
             if member.since == record.index:  # clear any suspicion of its earlier membership
                 self._detector.heard(now_s, member.peer)

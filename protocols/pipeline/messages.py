@@ -256,9 +256,24 @@ class Announcement:
 
 
 Message: TypeAlias = (
-    Heartbeat | TallyReport | RecordsWanted | Records | JoinWanted | Prepare | Promise | Reduce
-    | Reduced | ReduceStuck | Accept | Accepted | Refused | WorkWanted | Lease | Evaluated | Speed
-)  # fmt: skip
+    Heartbeat
+    | TallyReport
+    | RecordsWanted
+    | Records
+    | JoinWanted
+    | Prepare
+    | Promise
+    | Reduce
+    | Reduced
+    | ReduceStuck
+    | Accept
+    | Accepted
+    | Refused
+    | WorkWanted
+    | Lease
+    | Evaluated
+    | Speed
+)
 
 
 def _body_of(message: Message) -> Any:
@@ -267,12 +282,24 @@ def _body_of(message: Message) -> Any:
 
 
 _TAGS: Final[dict[str, type[Any]]] = {
-    "heartbeat": Heartbeat, "tally": TallyReport, "records-wanted": RecordsWanted,
-    "records": Records, "join": JoinWanted, "prepare": Prepare, "promise": Promise,
-    "reduce": Reduce, "reduced": Reduced, "stuck": ReduceStuck, "accept": Accept,
-    "accepted": Accepted, "refused": Refused, "work": WorkWanted, "lease": Lease,
-    "evaluated": Evaluated, "speed": Speed,
-}  # fmt: skip
+    "heartbeat": Heartbeat,
+    "tally": TallyReport,
+    "records-wanted": RecordsWanted,
+    "records": Records,
+    "join": JoinWanted,
+    "prepare": Prepare,
+    "promise": Promise,
+    "reduce": Reduce,
+    "reduced": Reduced,
+    "stuck": ReduceStuck,
+    "accept": Accept,
+    "accepted": Accepted,
+    "refused": Refused,
+    "work": WorkWanted,
+    "lease": Lease,
+    "evaluated": Evaluated,
+    "speed": Speed,
+}
 _CODEC: Final = Tagged[Message]("ledger message", _TAGS, _body_of)
 encode_message = _CODEC.encode
 decode_message_untrusted = _CODEC.decode_untrusted

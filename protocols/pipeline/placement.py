@@ -83,8 +83,10 @@ class Staffing:
 
     def put(self, status: MemberStatus) -> None:
         """Add a member, or update its status. Its stage must not have changed."""
-        stage, peer = status.member.stage, status.member.peer
-        group, other = self._staying, self._leaving
+        stage = status.member.stage
+        peer = status.member.peer
+        group = self._staying
+        other = self._leaving
         if status.leaving:
             group, other = other, group
         for former in (other[stage].pop(peer, None), group[stage].get(peer)):

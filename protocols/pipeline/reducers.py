@@ -78,7 +78,8 @@ class Reducers:
         for stage in range(self._stages):
             held = self.at(stage)
             state_hash = next((reduced.state_hash for reduced in held if reduced.state_hash), b"")
-            square, others = squares[stage], squares[:stage] + squares[stage + 1 :]
+            square = squares[stage]
+            others = squares[:stage] + squares[stage + 1 :]
             if (
                 len(held) == 1 and others
             ):  # clipping by a huge norm would erase the other stages' step

@@ -431,7 +431,8 @@ class Restart:
     def _first_record(self, plan: _Plan, *, alone: bool = False) -> Record:
         """Return the first record of the next term. If `alone`, the term is forced, and its fork lists the absent members."""
         newest = self._newest
-        term, forks = newest.epoch + 1, newest.forks
+        term = newest.epoch + 1
+        forks = newest.forks
         if alone:
             term = begun_alone(newest.epoch, self._rng)
             absent = sorted({*self.members, *self._before} - plan.holders.keys())

@@ -95,8 +95,15 @@ class Running:
 
 
 RestartMessage: TypeAlias = (
-    Back | RestartPrepare | RestartPromise | RestartAccept | RestartAccepted | RestartRefused | Decided | Running
-)  # fmt: skip
+    Back
+    | RestartPrepare
+    | RestartPromise
+    | RestartAccept
+    | RestartAccepted
+    | RestartRefused
+    | Decided
+    | Running
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,9 +118,16 @@ RestartCast: TypeAlias = RestartMessage | GoBack
 """Any message of the service. `GoBack` is for members, and the others are exchanged among returning nodes."""
 
 _TAGS: Final[dict[str, type[Any]]] = {
-    "back": Back, "prepare": RestartPrepare, "promise": RestartPromise, "accept": RestartAccept,
-    "back to disk": GoBack, "accepted": RestartAccepted, "refused": RestartRefused, "decided": Decided, "running": Running,
-}  # fmt: skip
+    "back": Back,
+    "prepare": RestartPrepare,
+    "promise": RestartPromise,
+    "accept": RestartAccept,
+    "back to disk": GoBack,
+    "accepted": RestartAccepted,
+    "refused": RestartRefused,
+    "decided": Decided,
+    "running": Running,
+}
 _CODEC: Final = Tagged[RestartCast]("restart message", _TAGS)
 encode_restart = _CODEC.encode
 decode_restart_untrusted = _CODEC.decode_untrusted

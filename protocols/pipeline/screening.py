@@ -58,7 +58,8 @@ class Screening:
 
     def begin(self, step: int, own_norm: float, counted: int) -> None:
         """Start screening an all-reduce to which this replica contributes `counted` microbatches."""
-        self._step, self._counted = step, counted
+        self._step = step
+        self._counted = counted
         self._unit = own_norm / math.sqrt(counted) if counted else 0.0
 
     def excessive(self, parts: Sequence[Observed], *, lenient: bool = False) -> list[Observed]:

@@ -126,8 +126,11 @@ class Pipeline:
 
 def pipeline_of(run: RunSpec) -> Pipeline:
     """Derive the sizes of a pipeline run. Raises TypeError for a run of another mode."""
-    table, training = run.settings(PipelineSpec), run.training
-    model, data, optimizer = run.model, run.data, run.optimizer
+    table = run.settings(PipelineSpec)
+    training = run.training
+    model = run.model
+    data = run.data
+    optimizer = run.optimizer
     assert isinstance(model, LayeredModelSpec)
     assert isinstance(data, SharedTextSpec)
     assert isinstance(optimizer, AdamWSpec)

@@ -64,17 +64,20 @@ class StallClock:
         if self._opened_s is not None:
             self._steps_s.append(now_s - self._opened_s)
         self._opened_s = now_s if from_start else None
-        self._advanced_s, self._fewest_missing = now_s, math.inf
+        self._advanced_s = now_s
+        self._fewest_missing = math.inf
         self._upheld.clear()
 
     def member_left(self, now_s: float) -> None:
         """Restart the timer, because a removed member's work must be repeated."""
-        self._advanced_s, self._fewest_missing = now_s, math.inf
+        self._advanced_s = now_s
+        self._fewest_missing = math.inf
 
     def counted(self, now_s: float, missing: int) -> None:
         """Note how many microbatches the step lacks. Repeating discarded work is no progress."""
         if missing < self._fewest_missing:
-            self._advanced_s, self._fewest_missing = now_s, missing
+            self._advanced_s = now_s
+            self._fewest_missing = missing
 
     def upholds(self, now_s: float, trainer: PeerID) -> bool:
         """Decide on a complaint. Each trainer gets one per step, so false ones cannot crowd out the rest."""

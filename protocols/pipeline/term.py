@@ -28,7 +28,8 @@ def begun_alone(term: int, rng: random.Random) -> int:
 
 def is_too_far(term: int, known: int) -> bool:
     """Return whether a term is implausibly far ahead of `known`, as one forged to exhaust the term numbers would be."""
-    agreed, words = (1 << _AGREED_BITS) - 1, _AGREED_BITS + _NONCE_BITS
+    agreed = (1 << _AGREED_BITS) - 1
+    words = _AGREED_BITS + _NONCE_BITS
     return (term & agreed) > (known & agreed) + _AGREED_AHEAD_MAX or (term >> words) > (
         known >> words
     ) + _WORDS_AHEAD_MAX

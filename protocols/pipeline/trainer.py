@@ -198,7 +198,8 @@ class Trainer:
             return []  # after an eviction, this node may first hear of an older record
         new_step = record.step + 1 != self.step
         hopes = new_step or leader != self.lead or self._nothing_to_do()
-        self._record, self.lead = record, leader
+        self._record = record
+        self.lead = leader
         self._view = record.view
         effects: list[TrainerEffect] = []
         effects += self._start_step(record.step + 1) if new_step else self._revalidate()
@@ -226,7 +227,8 @@ class Trainer:
                 elif place.index < member.since:
                     self._doubt(route, stage)
                     if self._is_repeated(stage):  # the retained tensors may be the cause
-                        route.inputs, route.gradients = {0}, set()
+                        route.inputs = {0}
+                        route.gradients = set()
             for stage, peers in route.doubtful.items():
                 peers.intersection_update(m.peer for m in self._view.replicas(stage))
             for stage, fate in list(route.unsettled.items()):
@@ -320,7 +322,8 @@ class Trainer:
     def _can_be_assigned(self, lease: Lease) -> bool:
         """Check that a lease's generation matches a recent record. A non-member may mistake a Byzantine peer for the leader."""
         assert self._record is not None
-        first, end = first_generation(lease.index, 0), first_generation(lease.index + 1, 0)
+        first = first_generation(lease.index, 0)
+        end = first_generation(lease.index + 1, 0)
         return lease.index <= self._record.index + _AHEAD_MAX and first <= lease.generation < end
 
     def _drop(self, ids: int) -> list[TrainerEffect]:
@@ -365,7 +368,8 @@ class Trainer:
             older = before.get(index)
             if older is not None:
                 route.began_s = math.inf
-                route.inputs, route.gradients = older.inputs, older.gradients
+                route.inputs = older.inputs
+                route.gradients = older.gradients
             route.counted = {
                 stage: place for (other, stage), place in counted.items() if other == index
             }
@@ -478,9 +482,19 @@ class Trainer:
         # A request to count cannot move to another replica until this one has finished it.
         patient = hop.count or wiring.is_last_resort(deadline_s)
         ask = AskStage(
-            number, peer, hop.kind, self.step, route.microbatch, hop.stage, hop.count, attempt,
-            route.grant, deadline_s, patient, self._next_peer(route, hop),
-        )  # fmt: skip
+            number,
+            peer,
+            hop.kind,
+            self.step,
+            route.microbatch,
+            hop.stage,
+            hop.count,
+            attempt,
+            route.grant,
+            deadline_s,
+            patient,
+            self._next_peer(route, hop),
+        )
         return [ask]
 
     def _next_peer(self, route: Route, hop: Hop) -> PeerID | None:
@@ -499,7 +513,8 @@ class Trainer:
         call = self._forget_call(event.call)
         if call is None or call.route is None or call.hop is None:
             return []
-        route, hop = call.route, call.hop
+        route = call.route
+        hop = call.hop
         self._wirings[hop.stage].succeeded(event.now_s, call.peer, call.size, call.started_s)
         effects: list[TrainerEffect] = []
         if hop.kind == "forward":

@@ -129,7 +129,8 @@ class Wiring:
             if seconds > soon_s or load_s > least_s:
                 continue
             if load_s < least_s:
-                least_s, able = load_s, []
+                least_s = load_s
+                able = []
             able.append(peer)
         chosen = able[int(self._rng.random() * len(able))]
         replica = self._replicas[chosen]

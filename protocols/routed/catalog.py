@@ -42,7 +42,9 @@ class Catalog:
         cards: Iterable[Card] = (),
         aside: Iterable[Card] = (),
     ) -> None:
-        self._run, self._me, self._verify = run, me, verify
+        self._run = run
+        self._me = me
+        self._verify = verify
         self._experts_max = experts_max
         self._excludes = excludes
         self._is_expelled = is_expelled

@@ -22,7 +22,12 @@ class ToolFormat:
     """How tool definitions, calls and results are written."""
 
     ADDED: ClassVar[tuple[str, ...]] = (
-        *("definitions", "arguments", "python_values", "stop", "prompt_suffix", "empty_reasoning"),
+        "definitions",
+        "arguments",
+        "python_values",
+        "stop",
+        "prompt_suffix",
+        "empty_reasoning",
     )
 
     position: Literal["start", "before_system", "last_question"] = "start"

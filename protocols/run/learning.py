@@ -23,7 +23,8 @@ _CANNOT: Final = {
 
 def check_learns(run: RunSpec) -> None:
     """Raise SchemaError if the model cannot train on the run's data. Installed models accept any data."""
-    data, model = run.data.kind, run.model.kind
+    data = run.data.kind
+    model = run.model.kind
     cannot = model != "script" if data == "script" else model in _CANNOT[data]
     if cannot:
         raise SchemaError("model.kind", f"a model of kind {model!r} cannot learn from {data!r}")

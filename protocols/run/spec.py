@@ -286,7 +286,8 @@ def pass_size(data: DataSpec, model: ModelSpec) -> tuple[float, int]:
 
 def _with_steps(run: _Common, stated: int | None) -> TrainingSpec:
     """Convert a length in tokens or passes to steps. The canonical form states both."""
-    training, data = run.training, run.data
+    training = run.training
+    data = run.data
     key = "training.tokens" if training.tokens else "training.passes"
     if isinstance(data, OwnDataSpec):
         raise SchemaError(key, "members' own data differs in size: give the length as steps")

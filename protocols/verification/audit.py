@@ -226,7 +226,8 @@ class Audit:
                 assert_never(message)
 
     def _receive_reveal(self, place: _Place, sender: int, reveal: Reveal) -> Effects:
-        members, known = place.agreed.members, place.reveal.words
+        members = place.agreed.members
+        known = place.reveal.words
         if sender in place.secrets:
             return []
         hidden = place.agreed.committed[sender].commitment.secret
@@ -239,7 +240,8 @@ class Audit:
         sums = {summed.member: summed.word for summed in place.reveal.sums}
         for summed in reveal.sums:
             if summed.member in sums:
-                peer, matter = members[summed.member], sum_subject(place.name)
+                peer = members[summed.member]
+                matter = sum_subject(place.name)
                 ours = sums[summed.member]
                 compared = self._compare(members[sender], peer, matter, ours, summed.word)
                 if any(isinstance(effect, Found) for effect in compared):
@@ -270,7 +272,8 @@ class Audit:
         """Select the validators without waiting for further secrets."""
         if place.order is not None:
             return
-        members, judges = place.agreed.members, place.judges
+        members = place.agreed.members
+        judges = place.judges
         secrets = {i: secret for i, secret in place.secrets.items() if i in judges}
         counted = [s for i, s in secrets.items() if members[i] not in self._silent]
         place.order = draw_order(counted, members)
@@ -316,10 +319,12 @@ class Audit:
         return []
 
     def _checked(self, event: Checked) -> Effects:
-        check, self._checking = self._checking, None
+        check = self._checking
+        self._checking = None
         if check is None or (check.place, check.member) != (event.place, event.member):
             raise LocalProtocolError("this check was not requested")
-        place, member = self._places.get(event.place), event.member
+        place = self._places.get(event.place)
+        member = event.member
         unprovable = event.outcome == "withheld" or (event.outcome == "wrong" and place is None)
         if unprovable and self._target is not None:
             self.suspended.suspend(self._target)
@@ -365,7 +370,8 @@ class Audit:
     def _receive_accusation(
         self, now_s: float, place: _Place, sender: int, accusation: Accusation
     ) -> Effects:
-        members, accused = place.agreed.members, accusation.accused
+        members = place.agreed.members
+        accused = accusation.accused
         if sender not in place.judges:
             return []
         if accused >= len(members) or accused == sender:
@@ -387,7 +393,8 @@ class Audit:
     def _receive_verdict(
         self, now_s: float, place: _Place, sender: int, verdict: Verdict
     ) -> Effects:
-        members, accused = place.agreed.members, verdict.accused
+        members = place.agreed.members
+        accused = verdict.accused
         if sender not in place.judges:
             return []
         if accused >= len(members) or (accused == sender and verdict.guilty):
@@ -397,7 +404,8 @@ class Audit:
         known = case.verdicts.get(sender)
         if known == verdict or verdict.said != said:
             return []
-        matter, word = verdict_subject(said), _word_of(verdict)
+        matter = verdict_subject(said)
+        word = _word_of(verdict)
         if not is_signed(word, members[sender], self._run, matter, self._verify):
             return [Blame(members[sender], "sent an unsigned verdict")]
         if known is not None:
@@ -407,7 +415,8 @@ class Audit:
 
     def _decide(self, place: _Place, accused: int) -> Effects:
         """Produce evidence once a majority agrees."""
-        case, agreed = place.cases[accused], place.agreed
+        case = place.cases[accused]
+        agreed = place.agreed
         everybody = max(len(place.judges), agreed.judges)
         for guilty in (True, False):
             votes = sum(verdict.guilty is guilty for verdict in case.verdicts.values())
@@ -421,7 +430,8 @@ class Audit:
 
     def _evidence(self, place: _Place, accused: int) -> Effects:
         """Return the proof of the decision, with all signatures received so far."""
-        case, agreed = place.cases[accused], place.agreed
+        case = place.cases[accused]
+        agreed = place.agreed
         votes = tuple(
             Vote(member, verdict.signature)
             for member, verdict in sorted(case.verdicts.items())
@@ -448,7 +458,8 @@ class Audit:
     def _check_next(self, place: _Place, order: Sequence[int], *, count: int = 1) -> None:
         """Recompute the work of the judges that follow us."""
         if place.own in place.judges:
-            judges, member = [index for index in order if index in place.judges], place.own
+            judges = [index for index in order if index in place.judges]
+            member = place.own
             for _ in range(count):
                 member = next_in(judges, member)
                 self._want_check(place, member)

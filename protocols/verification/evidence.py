@@ -137,8 +137,10 @@ def _check_contradiction(found: Contradiction, run: RunID, verify: VerifySignatu
 
 
 def _judged(found: Judgement, run: RunID, verify: VerifySignature, proof: bytes) -> Proven:
-    members, commitment = found.members, found.committed.commitment
-    charge, word = found.charge, found.committed.word
+    members = found.members
+    commitment = found.committed.commitment
+    charge = found.charge
+    word = found.committed.word
     voters = {vote.member for vote in found.votes}
     places = {*voters, found.accused, *([charge.accuser] if charge else [])}
     if list(members) != sorted({*members}) or max(places) >= len(members):

@@ -46,7 +46,8 @@ class Suspensions:
         """Start a suspension, unless one is in force: one outage can fail several checks."""
         if peer in self:
             return
-        rounds, last = FIRST_ROUNDS, self._known.pop(peer, None)
+        rounds = FIRST_ROUNDS
+        last = self._known.pop(peer, None)
         if last is not None and self._round <= last.last_round + FORGIVEN_ROUNDS:
             rounds = min(GROWTH * last.rounds, ROUNDS_MAX)
         self._known[peer] = _Suspension(rounds, self._round + rounds)

@@ -47,7 +47,8 @@ def ask_together(
     from transformers import GenerationConfig, LogitsProcessorList
 
     network: Any = model.module.network
-    stops, device = model.language_model().stops, device_of(network)
+    stops = model.language_model().stops
+    device = device_of(network)
     width = max(len(question.prompt) for question in questions)
     limits = [_room(question, model.context) for question in questions]
     if width + max(limits) > model.context and len(questions) > 1:  # padding takes positions too
@@ -85,7 +86,8 @@ def ask_in_turn(
     """Like `ask_together`, for a model that takes one sequence at a time."""
     answers = []
     for question in questions:
-        text, limit = "", _room(question, model.context)
+        text = ""
+        limit = _room(question, model.context)
         completion = Completion(model, question.prompt, Sampling(temperature=0), max_tokens=limit)
         with closing(completion):
             for piece in completion:

@@ -30,7 +30,8 @@ def is_right(expected: str, answer: str, prompt: str = "") -> bool:
     """Tell whether an answer repeats the expected one, or states its value in other words."""
     if "</think>" in expected and "</think>" not in answer and "<think>" not in expected:
         return False  # the prompt has opened the reasoning, and the model has not finished it
-    expected, answer = final_part(expected), final_part(answer)
+    expected = final_part(expected)
+    answer = final_part(answer)
     forms = [expected]
     # An answer that continues differently from the remark might contradict it.
     if (main := _without_remark(expected, prompt)) and _breaks(answer) <= _breaks(main):
@@ -47,7 +48,8 @@ def _without_remark(expected: str, prompt: str) -> str | None:
         return None
     given = _phrase(prompt)
     for found in _PUNCTUATION.finditer(expected):
-        main, remark = expected[: found.start()], expected[found.start() :]
+        main = expected[: found.start()]
+        remark = expected[found.start() :]
         if (
             len(main.split()) in _STATEMENT_WORDS
             and any(_phrase(key) not in given for key in _keys(main.split()))
@@ -67,7 +69,8 @@ def _repeats(expected: str, answer: str) -> bool:
     if stated := _FINAL_NUMBER.findall(expected) or _only_number(expected):
         given = _FINAL_NUMBER.findall(answer) or re.findall(_NUMBER, answer)
         return bool(given) and _value(given[-1]) == _value(stated[-1])
-    wanted, words = _words(expected), _words(answer)
+    wanted = _words(expected)
+    words = _words(answer)
     if not wanted:
         return expected == answer
     if len(wanted) == 1 and _CHOICE.fullmatch(wanted[0]):

@@ -51,9 +51,12 @@ def sampled_answers(
         for index, rows in enumerate(splits)
     ]
     waiting = [row for rows in itertools.zip_longest(*columns) for row in rows if row]
-    asked, right, count = Counter[int](), Counter[int](), _FIRST_ROWS
+    asked = Counter[int]()
+    right = Counter[int]()
+    count = _FIRST_ROWS
     while waiting and count > 0 and (began_s := time.monotonic()) < deadline_s:
-        chosen, waiting = waiting[:count], waiting[count:]
+        chosen = waiting[:count]
+        waiting = waiting[count:]
         answers = _ask_all(ask, [question for _, question in chosen], deadline_s)
         if answers is None:  # keeping the rows that did finish would favour short answers
             break

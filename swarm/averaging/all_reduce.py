@@ -457,7 +457,8 @@ class Averager:
     def _begin(self, effect: StartExchange) -> None:
         wanted = self._wanted[effect.key]
         held = self._held.setdefault(effect.round_id, _Held(effect.key, effect.version))
-        values, wanted.values = wanted.values, None
+        values = wanted.values
+        wanted.values = None
         if values is None:
             values = self._tools.memory_for_mean(len(wanted.vector))
         inputs = self._bounds[effect.key](effect.members) if effect.key in self._bounds else None
@@ -485,7 +486,8 @@ class Averager:
         await self._ready(held, effect.round_id, mean)
 
     async def _fetch(self, held: _Held, effect: FetchMean) -> None:
-        wanted, own = self._wanted[effect.key], None
+        wanted = self._wanted[effect.key]
+        own = None
         if self._tools.committer is not None and not effect.decided:
             own = OwnUpdate(wanted.vector, wanted.weight, effect.members)
         try:
@@ -508,17 +510,24 @@ class Averager:
         self._driver.feed(MeanReady(now_s, round_id, mean.exchange, mean.digests))
 
     def _finish(self, done: RoundFinished) -> None:
-        held, wanted = self._held[done.round_id], self._wanted[done.key]
+        held = self._held[done.round_id]
+        wanted = self._wanted[done.key]
         assert held.mean is not None
         if held.exchange is not None and held.exchange.effect.exchange != held.mean.exchange:
             self._stop(held)
         log.info(
             "averaged: key=%s version=%d members=%d attempts=%d seconds=%.3f",
-            done.key, done.version, len(done.members), done.attempts, done.phases.averaging_s,
-        )  # fmt: skip
-        values, inputs = held.mean.values, None
+            done.key,
+            done.version,
+            len(done.members),
+            done.attempts,
+            done.phases.averaging_s,
+        )
+        values = held.mean.values
+        inputs = None
         if held.exchange is not None:  # it outlives the round, and must not keep the inputs
-            inputs, held.exchange.inputs = held.exchange.inputs, None
+            inputs = held.exchange.inputs
+            held.exchange.inputs = None
         wanted.result = Averaged(
             mean=values if isinstance(values, Tensor) else torch.empty(0),
             encoded=None if isinstance(values, Tensor) else values,

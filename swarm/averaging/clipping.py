@@ -99,7 +99,8 @@ def _are_close(products: NDArray[np.float64], shares: NDArray[np.float64]) -> bo
     """Tell whether all vectors are within tau of their mean: the usual case, which needs no iteration."""
     if not np.isfinite(products).all():
         return False
-    squares, within = products.diagonal(), products @ shares
+    squares = products.diagonal()
+    within = products @ shares
     reach = np.sort(squares[:, None] + squares - 2 * products)[:, len(shares) // 2]
     return bool((squares - 2 * within + shares @ within).max() <= reach.min())
 

@@ -130,7 +130,8 @@ class Int8:
         return to_wire(quantized), to_wire(scales)
 
     def decode(self, tensors: Sequence[WireTensor], elements: int) -> Tensor:
-        quantized, scales = from_wire(tensors[0]), from_wire(tensors[1])
+        quantized = from_wire(tensors[0])
+        scales = from_wire(tensors[1])
         values = quantized.to(torch.float32)
         for start, end, rows in self._pieces(elements):
             first = start // self._block

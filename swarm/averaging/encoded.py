@@ -33,7 +33,8 @@ class EncodedVector:
 
     def __getitem__(self, span: slice) -> Tensor:
         start, stop, _ = span.indices(self._ends[-1])
-        at, values = start, torch.empty(0)
+        at = start
+        values = torch.empty(0)
         while at < stop:
             index = bisect.bisect_right(self._ends, at)
             first = self._ends[index - 1] if index else 0

@@ -318,11 +318,13 @@ class Exchange:
 
     async def _send_chunk(self, part: int, peer: PeerID, chunk: int) -> None:
         """Send our values of one chunk to its owner, and receive their mean."""
-        tools, span = self._tools, self._cut.chunks[part][chunk]
+        tools = self._tools
+        span = self._cut.chunks[part][chunk]
         values = self._vector[span]
         encoded: Chunk
         if tools.gathers:
-            encoded, into = (), _places(self._cut.mean_codec, span)
+            encoded = ()
+            into = _places(self._cut.mean_codec, span)
         elif tools.codec.direct:
             assert self._values is not None
             encoded = tools.codec.encode(values)
@@ -353,15 +355,20 @@ class Exchange:
     async def _ask(
         self, peer: PeerID, call: ChunkCall, encoded: Chunk, into: Sequence[memoryview]
     ) -> tuple[Any, Chunk]:
-        began_s, deadline_s = trio.current_time(), min(self.effect.deadline_s, self._tools.stall_s)
+        began_s = trio.current_time()
+        deadline_s = min(self.effect.deadline_s, self._tools.stall_s)
         pause_s = 0.05
         while True:
             left_s = max(0.0, began_s + deadline_s - trio.current_time())
             try:
                 answer = await self._tools.caller.call(
-                    peer, AVERAGING_SERVICE, encode_call(call), encoded,
-                    deadline_s=left_s, into=into,
-                )  # fmt: skip
+                    peer,
+                    AVERAGING_SERVICE,
+                    encode_call(call),
+                    encoded,
+                    deadline_s=left_s,
+                    into=into,
+                )
             except CallError as error:
                 if error.code == "overtaken":
                     # It has moved to a later attempt, or will accuse a missing member itself.
@@ -428,7 +435,8 @@ class Exchange:
     def _sum(self, chunk: int, received: dict[PeerID, Chunk]) -> Chunk:
         """Return the encoded mean of one chunk; on the codec thread. Raises _BadChunkError."""
         span = self._cut.chunks[self._mine][chunk]
-        codec, elements = codec_at(self._tools.codec, span.start), span.stop - span.start
+        codec = codec_at(self._tools.codec, span.start)
+        elements = span.stop - span.start
         total = torch.empty_like(self._vector[span]) if self._values is None else self._values[span]
         for peer, tensors in received.items() if self._promise is not None else ():
             assert self._promise is not None
@@ -458,7 +466,8 @@ class Exchange:
         return encoded
 
     def _combine(self, vectors: Sequence[Tensor], *, out: Tensor) -> None:
-        tools, shares = self._tools, self._shares
+        tools = self._tools
+        shares = self._shares
         counted = list(itertools.compress(vectors, shares)), list(filter(None, shares))
         is_pair = tools.bounded and len(vectors) < 3  # clipping leaves a pair's mean as it is
         if tools.combine and (combined := tools.combine(*counted)) is not None:
@@ -550,7 +559,8 @@ def _owner_signature(
 
     Raises ExchangeFailedError. The holder is not blamed: earlier releases send no signature.
     """
-    owner, digest = effect.members[part].peer, effect.digests[part]
+    owner = effect.members[part].peer
+    digest = effect.digests[part]
     if not isinstance(signature, bytes) or not committer.take_sum(effect, owner, digest, signature):
         raise ExchangeFailedError(holder, "its mean lacks the signature of a shard's owner")
     return signature
@@ -568,9 +578,12 @@ async def _fetch_from(
             for chunk in range(len(spans)):
                 call = MeanCall(effect.round_id, effect.exchange, part, chunk)
                 answer = await tools.caller.call(
-                    holder, AVERAGING_SERVICE, encode_call(call), deadline_s=effect.deadline_s,
+                    holder,
+                    AVERAGING_SERVICE,
+                    encode_call(call),
+                    deadline_s=effect.deadline_s,
                     into=_places(cut.mean_codec, spans[chunk]),
-                )  # fmt: skip
+                )
                 if tools.committer is not None and chunk == 0:
                     signatures[part] = _owner_signature(
                         tools.committer, effect, part, holder, answer.message

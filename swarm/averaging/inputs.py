@@ -45,7 +45,8 @@ class Inputs:
 
     def admit(self, start: int, vectors: Sequence[Tensor]) -> list[Tensor]:
         """Return the members' values of one chunk, scaled down where they exceed their limits."""
-        elements, sizes = len(vectors[0]), [size_of(vector) for vector in vectors]
+        elements = len(vectors[0])
+        sizes = [size_of(vector) for vector in vectors]
         self._elements += elements
         for member, size in enumerate(sizes):
             self._squares[member] += elements * size * size

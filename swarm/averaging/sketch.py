@@ -30,14 +30,16 @@ class Sketcher:
 
     def add(self, start: int, rows: Sequence[Tensor], out: Tensor) -> None:
         """Add the sketches of a range of k vectors, (m,) each, to `out`, (k, BUCKETS)."""
-        offset, length = start % _PERIOD, len(rows[0])
+        offset = start % _PERIOD
+        length = len(rows[0])
         if offset + length > _PERIOD:
             head = _PERIOD - offset
             self.add(start, [row[:head] for row in rows], out)
             self.add(start + head, [row[head:] for row in rows], out)
             return
         # `einsum` needs no temporary copy of the rows: on full chunks, 4 times as fast as torch.
-        weights, first = self._weights[offset : offset + length], start % BUCKETS
+        weights = self._weights[offset : offset + length]
+        first = start % BUCKETS
         head = min(length, -start % BUCKETS)
         tail = length - (length - head) % BUCKETS
         whole = weights[head:tail].reshape(-1, BUCKETS)

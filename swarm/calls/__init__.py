@@ -22,8 +22,12 @@ from murmura.swarm.calls.service import Service, ServiceStatistics
 from murmura.swarm.calls.traffic import Traffic
 
 CALL_FAILURES: Final = (
-    CallError, CallTimeoutError, PeerUnreachableError, RemoteProtocolError, StreamClosedError,
-)  # fmt: skip
+    CallError,
+    CallTimeoutError,
+    PeerUnreachableError,
+    RemoteProtocolError,
+    StreamClosedError,
+)
 """All errors by which a call or its response can fail through no fault of this node."""
 
 __all__ = [

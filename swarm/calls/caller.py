@@ -239,7 +239,8 @@ class Caller:
 
         A large body waits for the welcome, so that a refusal costs a round trip and not an upload.
         """
-        lead, pooled.lead = pooled.lead, b""
+        lead = pooled.lead
+        pooled.lead = b""
         if lead and sum(tensor.data.nbytes for tensor in tensors) > SMALL_BYTES:
             await pooled.channel.send_raw(lead)
             await self._receive_welcome(pooled)

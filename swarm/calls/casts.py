@@ -118,12 +118,15 @@ class Outboxes:
             with trio.fail_after(self._send_s_max):
                 pooled = await self._cast_over(pooled, peer, service, message)
         except trio.TooSlowError:
-            problem, level = "the peer does not read", logging.WARNING
+            problem = "the peer does not read"
+            level = logging.WARNING
         except PeerUnreachableError as error:
-            problem, level = str(error), _level_of(error)
+            problem = str(error)
+            level = _level_of(error)
             self._unreachable(peer)
         except (CallError, RemoteProtocolError, StreamClosedError) as error:
-            problem, level = str(error), _level_of(error)
+            problem = str(error)
+            level = _level_of(error)
         else:
             self._traffic.of(service).casts += 1
             self._last_problem.pop((peer, service), None)

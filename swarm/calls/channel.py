@@ -160,7 +160,8 @@ class Channel:
           limits: Called once the frame has started. None uses the channel's limits.
         """
         if self._unpaid_bytes:  # wait here, so it does not count against the peer's pace
-            unpaid_bytes, self._unpaid_bytes = self._unpaid_bytes, 0
+            unpaid_bytes = self._unpaid_bytes
+            self._unpaid_bytes = 0
             await self._rates.receiving(unpaid_bytes)
         if not self._pending:
             await self._receive_more(0)
@@ -229,7 +230,8 @@ class Channel:
         if len(self._pending) < byte_count:
             with self._paced(0, "a frame header did not arrive"):
                 await self._receive_more(byte_count)
-        taken, self._pending = self._pending[:byte_count], self._pending[byte_count:]
+        taken = self._pending[:byte_count]
+        self._pending = self._pending[byte_count:]
         return taken
 
     async def _receive_more(self, byte_count: int) -> None:

@@ -57,7 +57,8 @@ def choose_parts(
     spec = run.settings(CollectiveSpec)
     if run.security.verify:
         loop = VerifiedLoop(learner, run, learner.task, me)
-        replica, audit = Replica(learner, spec, inner=loop), functools.partial(Audit, loop=loop)
+        replica = Replica(learner, spec, inner=loop)
+        audit = functools.partial(Audit, loop=loop)
         return Parts(replica, FixedWorkload, audit, is_judge=loop.is_judge)
     inner = InnerLoop(learner) if spec.traits.needs_gradients else SlopeLoop(learner, run, me)
     replica = Replica(learner, spec, folder=folder, spare_bytes=spare_bytes, inner=inner)
@@ -85,16 +86,21 @@ def open_peer(
     run_batch: RunBatch | None = None,
 ) -> CollectivePeer:
     """Build a peer. With `kept`, it resumes from the replica's state instead of the initial one."""
-    replica, me = parts.replica, context.me
+    replica = parts.replica
+    me = context.me
     averager_rng, core_rng = (random.Random(context.rng.getrandbits(64)) for _ in range(2))
     can_defend = has_data or context.run.security.verify
     defence = parts.defence(context, resources, replica) if can_defend else Defence()
     averager = parts.averager(
-        me, resources.caller, resources.codec,
-        committer=defence.committer, rng=averager_rng, look=hooks.look,
+        me,
+        resources.caller,
+        resources.codec,
+        committer=defence.committer,
+        rng=averager_rng,
+        look=hooks.look,
         bandwidth=lambda: DIRECT_BYTES_PER_S / (RELAYED_FACTOR if context.is_relayed(me) else 1.0),
         **averager_options(context.run, replica.outer),
-    )  # fmt: skip
+    )
     resources.caller.on_unreachable = averager.lost
 
     def is_member(peer: PeerID) -> bool:
@@ -114,10 +120,16 @@ def open_peer(
         "fragments": replica.kept(),
     }
     return CollectivePeer(
-        context, resources, hooks,
-        replica=replica, workload=parts.workload(context, replica, averager, options),
-        defence=defence, averager=averager, has_data=has_data, run_batch=run_batch,
-    )  # fmt: skip
+        context,
+        resources,
+        hooks,
+        replica=replica,
+        workload=parts.workload(context, replica, averager, options),
+        defence=defence,
+        averager=averager,
+        has_data=has_data,
+        run_batch=run_batch,
+    )
 
 
 def averager_options(run: RunSpec, method: OuterMethod) -> dict[str, Any]:

@@ -47,7 +47,9 @@ class Fetched:
 
         The latter is None if it descends from our state, as far as that can be told.
         """
-        ours, before, history = replica.ancestry, replica.histories[0], self.history
+        ours = replica.ancestry
+        before = replica.histories[0]
+        history = self.history
         parted_at: int | None = before.version
         if before.hashes[0] not in history.hashes and self.ancestry:
             parted_at = ours.parted_at(self.ancestry, member_name(me))
@@ -76,8 +78,12 @@ class Fetcher:
         replay: Replay | None,
         outer_lock: trio.Lock,
     ) -> None:
-        self._context, self._caller, self._codec = context, resources.caller, resources.codec
-        self._replica, self._lineage, self._replay = replica, lineage, replay
+        self._context = context
+        self._caller = resources.caller
+        self._codec = resources.codec
+        self._replica = replica
+        self._lineage = lineage
+        self._replay = replay
         self._outer_lock = outer_lock
         self._specs = [
             expected_specs(replica.state(fragment, copy=False)[1])
@@ -96,7 +102,8 @@ class Fetcher:
         Args:
           is_new: this peer has no state of the run yet, and so nothing to compare it with.
         """
-        peer, fragment = wanted.peer, wanted.fragment
+        peer = wanted.peer
+        fragment = wanted.fragment
         try:
             if wanted.contest:
                 state = await self._contested(wanted, defence)
@@ -110,7 +117,8 @@ class Fetcher:
             return StateFailed(trio.current_time(), fragment, peer)
         if state is None:
             return StateFailed(trio.current_time(), fragment, peer, was_tested=True)
-        history, self.fetched[fragment] = state.history, state
+        history = state.history
+        self.fetched[fragment] = state
         log.info("outer state fetched: fragment=%d step=%d", fragment, history.version)
         has_ours = member_name(self._context.me) in history.members
         now_s = trio.current_time()
@@ -142,7 +150,8 @@ class Fetcher:
 
     async def _download(self, wanted: FetchState, *, is_new: bool) -> Fetched:
         """Raises FetchError and RemoteProtocolError."""
-        run, peer = self._context.run, wanted.peer
+        run = self._context.run
+        peer = wanted.peer
         # Other library versions may initialize differently, so a new peer downloads if it can.
         may_replay = not wanted.repairs and (not is_new or self._replica.traits.gathers)
         replayed = await self._replayed(wanted) if may_replay else None
@@ -158,7 +167,8 @@ class Fetcher:
     async def _replayed(self, wanted: FetchState) -> tuple[dict[str, Tensor], History] | None:
         if self._replay is None:
             return None
-        size, ours = self._replica.outer_bytes, self._replica.histories[wanted.fragment]
+        size = self._replica.outer_bytes
+        ours = self._replica.histories[wanted.fragment]
         if spool.is_large(size) and not await self._replay.is_offered(wanted, ours):
             return None
         async with self._outer_lock:
@@ -168,9 +178,13 @@ class Fetcher:
 
     async def _snapshot(self, wanted: FetchState) -> tuple[dict[str, Tensor], History]:
         fetch = Fetch(
-            self._caller, self._codec, self._specs[wanted.fragment],
-            part=f"{OUTER}/{wanted.fragment}", version=None, folder=self._context.folder,
-        )  # fmt: skip
+            self._caller,
+            self._codec,
+            self._specs[wanted.fragment],
+            part=f"{OUTER}/{wanted.fragment}",
+            version=None,
+            folder=self._context.folder,
+        )
         state = await fetch.run([wanted.peer], witnesses=wanted.witnesses)
         with self._caller.guard.blaming(wanted.peer):
             return dict(state.tensors), history_untrusted(state.version, state.tensors)

@@ -19,7 +19,9 @@ def fitted(history: History, run: RunSpec) -> History:
 
     A state from beyond the end of a shortened run becomes its final model.
     """
-    steps, version, plan = run.training.steps, history.version, history.plan
+    steps = run.training.steps
+    version = history.version
+    plan = history.plan
     if plan and plan.version <= version < steps:  # the same for every extension of a finished run
         return replace(history, plan=resumed_plan(budget_of(run), plan, version))
     misfits = plan and (exceeds(budget_of(run), plan) or plan.version < min(version, steps))

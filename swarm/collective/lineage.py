@@ -66,9 +66,12 @@ class Lineage:
         feed: Callable[[CollectiveEvent], None],
         suspended: Callable[[], Collection[PeerID]],
     ) -> None:
-        self._me, self._caller = context.me, resources.caller
-        self._replica, self._core = replica, core
-        self._feed, self._suspended = feed, suspended
+        self._me = context.me
+        self._caller = resources.caller
+        self._replica = replica
+        self._core = core
+        self._feed = feed
+        self._suspended = suspended
         self._rng = random.Random(context.me)
         self._checksums: deque[Checksum] = deque(maxlen=_CHECKSUMS_KEPT)
         self._uncompared: dict[int, Checksum] = {}
@@ -116,7 +119,8 @@ class Lineage:
 
     async def stance_of(self, peer: PeerID, status: PeerStatus) -> Stance:
         """Tell a member if we are clearly further than it is, and return its stance on that."""
-        rivals, ours = self._core.progress.rivals, self._core.status
+        rivals = self._core.progress.rivals
+        ours = self._core.status
         if rivals is None or not (status.step and status.fragments and ours.fragments):
             return "open"
         if not rivals.is_further(ours.fragments[0].version, status.fragments[0].version):
@@ -140,7 +144,8 @@ class Lineage:
 
     def checksum(self, fragment: int) -> Checksum:
         """Read a fragment's outer parameters, which must not change meanwhile. In a thread."""
-        replica, value = self._replica, 0
+        replica = self._replica
+        value = 0
         for span in replica.fragments.spans(fragment):
             block = replica.fragments.read(replica.outer.parameters, fragment, span)
             value = zlib.crc32(bytes_of(block), value)
@@ -168,13 +173,16 @@ class Lineage:
         while True:
             await self._is_due.wait()
             await trio.sleep(_COMPARE_S)
-            due, self._uncompared, self._is_due = self._uncompared, {}, trio.Event()
+            due = self._uncompared
+            self._uncompared = {}
+            self._is_due = trio.Event()
             for own in due.values():
                 contacts = self._core.contacts
                 await self._compare(own, self._rng.sample(contacts, min(ASKED_MAX, len(contacts))))
 
     async def _compare(self, own: Checksum, peers: Sequence[PeerID]) -> None:
-        group, found = self._core.fragments[own.fragment].group, dict[PeerID, int]()
+        group = self._core.fragments[own.fragment].group
+        found = dict[PeerID, int]()
 
         async def ask(peer: PeerID) -> None:
             theirs = None

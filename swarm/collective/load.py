@@ -22,8 +22,12 @@ from murmura.swarm.mode_info import Machine, MethodChoice, Scaling, StepLoad
 from murmura.swarm.whole_model.forecast import trained_numbers
 
 _BYTES_PER_PARAMETER: Final = {
-    "float32": (4.0, 4.0), "float16": (2.0, 2.0), "bfloat16": (2.0, 2.0), "int8": (1.0, 1.0), "e3m0": (0.5, 1.0),
-}  # fmt: skip
+    "float32": (4.0, 4.0),
+    "float16": (2.0, 2.0),
+    "bfloat16": (2.0, 2.0),
+    "int8": (1.0, 1.0),
+    "e3m0": (0.5, 1.0),
+}
 """By codec: for a proposal sent to the shard's owner, and for the mean sent back."""
 _GAIN_MIN: Final = 1.1
 """Lion was measured on one small model, so it replaces the default only above this gain."""
@@ -80,13 +84,15 @@ def _join_seconds(run: RunSpec, nodes: int, round_s: float, upload_bytes_s: floa
 
 def scaling(run: RunSpec, nodes: int, machine: Machine) -> Scaling:
     """Forecast a run that has a recipe, with the setup that its members would choose."""
-    budget, cost = budget_of(run), Cost(machine.sample_s, machine.overhead_s)
+    budget = budget_of(run)
+    cost = Cost(machine.sample_s, machine.overhead_s)
     active = min(nodes, run.settings(CollectiveSpec).group_max)
     alone = best_setup(budget, (cost,), 0.0)
     link_s = max(link_seconds(run, active, machine.upload_bytes_s), codec_seconds(run, active))
     setup = best_setup(budget, (cost,) * active, link_s)
     if alone.useful_samples_per_s >= STANDBY_GAIN * setup.useful_samples_per_s:
-        active, setup = 1, alone
+        active = 1
+        setup = alone
     if active == 1:
         setup = _stretched(budget, setup, blocking_seconds(run))
     round_s = setup.round_s + blocking_seconds(run)  # the members' planner does not count it
@@ -124,7 +130,8 @@ def best_method(run: RunSpec, nodes: int, machine: Machine) -> MethodChoice:
         method: scaling(replace(run, table=replace(run.table, method=method)), nodes, machine)
         for method in ("diloco", "lion")
     }
-    default, lion = forecasts["diloco"], forecasts["lion"]
+    default = forecasts["diloco"]
+    lion = forecasts["lion"]
     unlimited = scaling(run, nodes, replace(machine, upload_bytes_s=math.inf))
     is_too_slow = default.active_nodes == 1 < unlimited.active_nodes
     method = "lion" if is_too_slow or lion.speedup > _GAIN_MIN * default.speedup else "diloco"

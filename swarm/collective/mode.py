@@ -83,7 +83,8 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         """Checkpoints of the local model, with its steps since the last round. None if unusable."""
 
     async def _open_model(self, learner: Learner, resources: Resources) -> Replica:
-        context, compute = self._context, resources.compute
+        context = self._context
+        compute = resources.compute
         parts = await compute.run_own(
             choose_parts, learner, self._run, context.me, context.folder, compute.spare_bytes
         )
@@ -107,7 +108,8 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
 
     async def _resume_own(self, replica: Replica, resources: Resources) -> None:
         """Load the local model that belongs to the loaded outer state, if there is one."""
-        context, training = self._context, self._run.training
+        context = self._context
+        training = self._run.training
         self._own = OwnModel(
             context.checkpoints,
             OWN,
@@ -122,12 +124,14 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             replica.learner, resources.compute, base=replica.base, since=start
         ):
             schedule = Schedule(len(replica.fragments), self._spec.local_steps, training.steps)
-            loaded, averaged_at = self._own.loaded, replica.step
+            loaded = self._own.loaded
+            averaged_at = replica.step
             await resources.compute.run_own(
                 functools.partial(replica.resume_local, schedule, start, settled=loaded.settled)
             )
             replica.step = max(replica.step, averaged_at)
-            self._kept, self._stored_phase = True, loaded.phase
+            self._kept = True
+            self._stored_phase = loaded.phase
         self._own.new_epoch()
 
     def _open_peer(self, resources: Resources, model: Replica, *, founds: bool) -> CollectivePeer:
@@ -266,7 +270,8 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         return self._model.step if self._model is not None else None
 
     def progress(self) -> Progress:
-        progress, peer = super().progress(), self._peer
+        progress = super().progress()
+        peer = self._peer
         if peer is None:
             return progress
         progress = dataclasses.replace(
@@ -313,10 +318,12 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
 
     def detail(self) -> dict[str, Any]:
         status = super().detail()
-        peer, replica = self._peer, self._model
+        peer = self._peer
+        replica = self._model
         if peer is None or replica is None:
             return status
-        core, now_s = peer.core, trio.current_time()
+        core = peer.core
+        now_s = trio.current_time()
         last_s = core.last_round_s
         exchanged = peer.bytes_exchanged
         status |= peer.workload.detail() | peer.defence.detail()
@@ -408,7 +415,8 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         """Write the outer parameters, or the local ones if this peer trains alone."""
         if options.get("best"):
             return await self._write_best(path, options)
-        peer, replica = self._peer, self._model
+        peer = self._peer
+        replica = self._model
         if peer is None or replica is None or not peer.core.ready:
             raise ExportRefusedError("this node has not started training yet")
 

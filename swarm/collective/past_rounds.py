@@ -42,7 +42,8 @@ class SpooledChunks:
         file.flush()
 
     def read(self, index: int) -> Chunk:
-        offset, tensors = self._offsets[index], []
+        offset = self._offsets[index]
+        tensors = []
         for spec in self._specs[index]:
             data = os.pread(self._file.fileno(), spec.byte_count, offset)
             tensors.append(WireTensor(spec, memoryview(data)))
@@ -91,7 +92,9 @@ class PastRounds:
     """
 
     def __init__(self, rounds_max: int, memory_bytes: int, folder: Path | None) -> None:
-        self._rounds_max, self._memory_bytes, self._folder = rounds_max, memory_bytes, folder
+        self._rounds_max = rounds_max
+        self._memory_bytes = memory_bytes
+        self._folder = folder
         self.rounds: dict[bytes, KeptRound] = {}
         """Oldest first, by the lineage hash of the state before the round."""
         self._needed_for = 0
@@ -125,7 +128,8 @@ class PastRounds:
 
     def _surplus(self) -> dict[bytes, KeptRound]:
         """Return the older rounds, which do not fit in memory."""
-        surplus, total = {}, 0
+        surplus = {}
+        total = 0
         for lineage_hash, kept in reversed(self.rounds.items()):
             total += kept.size_bytes
             if total > self._memory_bytes:

@@ -76,17 +76,26 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         run_batch: RunBatch | None,
     ) -> None:
         super().__init__(context, resources, hooks, run_batch=run_batch)
-        self.replica, self.workload, self.defence = replica, workload, defence
-        self.averager, self.core = averager, workload.core
+        self.replica = replica
+        self.workload = workload
+        self.defence = defence
+        self.averager = averager
+        self.core = workload.core
         self.divergence = self.core.divergence
         self.sync = StateSync(
-            context, resources, replica, self.core, hooks,
-            feed=self._driver.feed, defence=lambda: self.defence,
-        )  # fmt: skip
+            context,
+            resources,
+            replica,
+            self.core,
+            hooks,
+            feed=self._driver.feed,
+            defence=lambda: self.defence,
+        )
         self._rounds = [Round() for _ in replica.histories]
         for fragment in list(replica.maybe_submitted):
             _, self._rounds[fragment].proposal = replica.maybe_submitted.pop(fragment)
-        self._has_data, self._finished = has_data, False
+        self._has_data = has_data
+        self._finished = False
         self._preparing = trio.CancelScope()
         self._found: tuple[PeerID, ...] = ()
         self.last_group: tuple[PeerID, ...] = ()
@@ -154,8 +163,11 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
     # --- 2. propose the outer gradient, 3. average it, and 4. let the defence test the mean ---
 
     async def _run_round(self, wanted: events.BeginRound, scope: trio.CancelScope) -> None:
-        wanted, replica = self.workload.described(wanted), self.replica
-        fragment, version, now_s = wanted.fragment, wanted.version, trio.current_time
+        wanted = self.workload.described(wanted)
+        replica = self.replica
+        fragment = wanted.fragment
+        version = wanted.version
+        now_s = trio.current_time
         nobody = not self.averager.core.contacts.live(now_s())
         was_alone = self.last_group == (self._context.me,) and not self.workload.drops_absent
         alone = wanted.alone or (nobody and (was_alone or self.core.missed_in_row >= _MISSED_ALONE))
@@ -182,7 +194,8 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
             ours = error.ours
             self._driver.feed(events.MeanRejected(now_s(), fragment, version, not ours, ours=ours))
         else:
-            self._rounds[fragment].mean, self.last_group = mean, tuple(mean.weights)
+            self._rounds[fragment].mean = mean
+            self.last_group = tuple(mean.weights)
             arrived = events.MeanArrived(now_s(), fragment, version, self.last_group, mean.notes)
             self._driver.feed(arrived)
 
@@ -198,13 +211,18 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
             if begun := not scope.cancel_called:
                 with scope:
                     return await self.averager.average(
-                        f"{OUTER}/{wanted.fragment}", wanted.version, proposal,
+                        f"{OUTER}/{wanted.fragment}",
+                        wanted.version,
+                        proposal,
                         self.defence.weight(wanted.weight),
-                        common=wanted.lineage_hash, note=wanted.note, codec=codec,
-                    )  # fmt: skip
+                        common=wanted.lineage_hash,
+                        note=wanted.note,
+                        codec=codec,
+                    )
             raise RoundAbortedError("it was cancelled", newest=wanted.version, begun=begun)
 
-        samples, bound = self.workload.samples(wanted), self.workload.claim_bound(wanted)
+        samples = self.workload.samples(wanted)
+        bound = self.workload.claim_bound(wanted)
         claim_of = functools.partial(claims.weighted, bound, self._hooks.step_weight)
         done = await self.defence.guard(Submission(wanted, proposal, samples, claim_of), average)
         self.payload_bytes += done.bytes_sent + done.bytes_received
@@ -224,8 +242,11 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
     # --- 5. the outer step ---
 
     async def _apply(self, wanted: events.ApplyMean) -> None:
-        fragment, record = wanted.fragment, self._rounds[wanted.fragment]
-        mean, record.mean, record.proposal = record.mean, None, None
+        fragment = wanted.fragment
+        record = self._rounds[wanted.fragment]
+        mean = record.mean
+        record.mean = None
+        record.proposal = None
         assert mean is not None
         check = wanted.check and await self.workload.feasible(wanted.check)
         wins = await self.defence.spot_check(check, mean.vector) if check else ()
@@ -233,10 +254,14 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         before = self.replica.histories[fragment]
         history = History(wanted.version, wanted.hashes, members, wanted.plan)
         step = functools.partial(
-            self.replica.apply, fragment, mean.vector, history,
-            overlapped=wanted.overlapped, rates=wanted.rates,
+            self.replica.apply,
+            fragment,
+            mean.vector,
+            history,
+            overlapped=wanted.overlapped,
+            rates=wanted.rates,
             last=wanted.version >= self._context.run.training.steps,
-        )  # fmt: skip
+        )
         try:
             await self.sync.change(step)
         except NonFiniteError:
@@ -281,7 +306,8 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
     # --- recovery from a missed round, or from divergence ---
 
     async def _ask_status(self, peer: PeerID) -> None:
-        request, shape = messages.StatusWanted(), messages.PeerStatus
+        request = messages.StatusWanted()
+        shape = messages.PeerStatus
         try:
             status = await self._ask(peer, request, shape, deadline_s=_STATUS_S)
         except CALL_FAILURES as error:
@@ -299,9 +325,11 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         self._driver.feed(await self.sync.fetch(wanted))
 
     async def _adopt(self, fragment: int, counted: bool) -> None:
-        record, proposal = self._rounds[fragment], None
+        record = self._rounds[fragment]
+        proposal = None
         if counted:
-            proposal, record.proposal = record.proposal, None
+            proposal = record.proposal
+            record.proposal = None
         finite = await self.sync.adopt(fragment, proposal, self.averager)
         self._driver.feed(events.StateAdopted(trio.current_time(), fragment, finite=finite))
         if fragment == 0:

@@ -71,8 +71,10 @@ class Replay:
     def __init__(
         self, resources: Resources, replica: Replica, steps: int, folder: Path | None = None
     ) -> None:
-        self._caller, self._thread = resources.caller, resources.codec
-        self._replica, self._steps = replica, steps
+        self._caller = resources.caller
+        self._thread = resources.codec
+        self._replica = replica
+        self._steps = steps
         self._rounds_kept = replica.traits.rounds_kept or HISTORY_MAX - 1
         self._memory_bytes = max(_SPARE_BYTES, replica.cache_bytes)
         self._kept = [self._new_rounds(index, folder) for index in range(len(replica.fragments))]
@@ -81,7 +83,8 @@ class Replay:
         self.rounds_replayed = 0
 
     def _new_rounds(self, fragment: int, folder: Path | None) -> PastRounds:
-        outer, parameters = self._replica.outer, self._replica.fragments.size(fragment)
+        outer = self._replica.outer
+        parameters = self._replica.fragments.size(fragment)
         memory_bytes = self._memory_bytes * parameters // len(outer.parameters)
         if outer.codec:
             memory_bytes = max(memory_bytes, _SPARE_BYTES_PER_PARAMETER * parameters)
@@ -89,7 +92,8 @@ class Replay:
 
     def record(self, fragment: int, before: History, rates: OuterRates | None, mean: Mean) -> None:
         """Keep the round that has just been applied to `before`. Call `trim` afterwards."""
-        history, kept = self._replica.histories[fragment], self._kept[fragment]
+        history = self._replica.histories[fragment]
+        kept = self._kept[fragment]
         if not set(before.members) <= set(history.members):
             kept.expect_request()
         past = PastRound(
@@ -122,10 +126,8 @@ class Replay:
         wanted = decode_untrusted(RoundWanted, incoming.message)
         if wanted.fragment >= len(self._replica.histories):
             raise RemoteProtocolError("there is no such fragment")
-        hashes, rounds = (
-            self._replica.histories[wanted.fragment].hashes,
-            self._kept[wanted.fragment],
-        )
+        hashes = self._replica.histories[wanted.fragment].hashes
+        rounds = self._kept[wanted.fragment]
         if wanted.line == hashes[0] and wanted.chunk is None:
             return Answer()
         if not rounds.leads_to(wanted.line, hashes):
@@ -156,7 +158,8 @@ class Replay:
         self, wanted: FetchState, history: History, outer: OuterMethod
     ) -> tuple[dict[str, Tensor], History] | None:
         """Advance a copy of our state to the donor's. None if that is not possible."""
-        fragment, rounds = wanted.fragment, 0
+        fragment = wanted.fragment
+        rounds = 0
         self._replayed.pop(fragment, None)
         replayed = self._new_rounds(fragment, None)
         try:
@@ -167,12 +170,19 @@ class Replay:
                 after = History(past.version, hashes, past.members, past.plan)
                 mean, chunks = await self._mean(wanted, history.hashes[0], past, outer)
                 step = functools.partial(
-                    self._replica.step_outer, outer, fragment, mean, history, after,
-                    last=past.version >= self._steps, rates=past.rates,
-                )  # fmt: skip
+                    self._replica.step_outer,
+                    outer,
+                    fragment,
+                    mean,
+                    history,
+                    after,
+                    last=past.version >= self._steps,
+                    rates=past.rates,
+                )
                 await self._thread.run_own(step)
                 replayed.add(history.hashes[0], KeptRound(past, chunks))
-                history, rounds = after, rounds + 1
+                history = after
+                rounds = rounds + 1
         except (*CALL_FAILURES, NonFiniteError) as error:
             log.info(
                 "cannot replay rounds, downloading the parameters instead: peer=%s reason=%s",
@@ -232,16 +242,20 @@ class Replay:
     ) -> list[Chunk]:
         """Fetch and check the chunks of a mean, several at a time. Raises one of CALL_FAILURES."""
         chunks: list[Chunk] = [()] * len(spans)
-        pending, failures = enumerate(spans), list[Exception]()
+        pending = enumerate(spans)
+        failures = list[Exception]()
 
         async def fetch() -> None:
             try:
                 for index, span in pending:
                     request = encode(RoundWanted(wanted.fragment, lineage_hash, index))
                     answer = await self._caller.call(
-                        wanted.peer, REPLAY_SERVICE, request,
-                        deadline_s=_CHUNK_S, rate_min=CHUNK_BYTES_PER_S_MIN,
-                    )  # fmt: skip
+                        wanted.peer,
+                        REPLAY_SERVICE,
+                        request,
+                        deadline_s=_CHUNK_S,
+                        rate_min=CHUNK_BYTES_PER_S_MIN,
+                    )
                     chunks[index] = tuple(answer.tensors)
                     with self._caller.guard.blaming(wanted.peer):
                         await self._thread.run_own(

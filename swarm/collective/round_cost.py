@@ -60,6 +60,7 @@ def round_seconds(run: RunSpec, learner: Learner) -> dict[str, float]:
 
 
 def _mean_of(proposal: Tensor, codec: Codec) -> EncodedVector:
-    spans, of_means = chunk_spans(slice(0, len(proposal)), CHUNK_ELEMENTS), codec_of_means(codec)
+    spans = chunk_spans(slice(0, len(proposal)), CHUNK_ELEMENTS)
+    of_means = codec_of_means(codec)
     received = (decode_untrusted(codec, codec.encode(proposal[s]), s.stop - s.start) for s in spans)
     return EncodedVector(of_means, spans, [of_means.encode(values) for values in received])

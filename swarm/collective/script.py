@@ -79,7 +79,8 @@ class ScriptCollectiveMode(ScriptMode[Replica, CollectivePeer], CollectiveMode):
     def group_status(self) -> GroupStatus:
         if self._peer is None:
             return GroupStatus()
-        core, group = self._peer.core, self._peer.last_group
+        core = self._peer.core
+        group = self._peer.last_group
         return GroupStatus(
             peers=len(core.contacts),
             steps_to_average=core.steps_to_average,

@@ -22,7 +22,8 @@ def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
     The check is skipped if the run's data is not on this machine. A node repeats it at startup.
     """
     try:
-        task, method = open_task(run), method_named(run.settings(CollectiveSpec).method)
+        task = open_task(run)
+        method = method_named(run.settings(CollectiveSpec).method)
     except DataError:
         return
     learner = Learner(run, task, task.batches(0, salt=b""), seed=run.seed)

@@ -54,8 +54,13 @@ class StateSync:
         feed: Callable[[CollectiveEvent], None],
         defence: Callable[[], Defence],
     ) -> None:
-        self._context, self._compute, self._codec = context, resources.compute, resources.codec
-        self._replica, self._core, self._hooks, self._defence = replica, core, hooks, defence
+        self._context = context
+        self._compute = resources.compute
+        self._codec = resources.codec
+        self._replica = replica
+        self._core = core
+        self._hooks = hooks
+        self._defence = defence
         self._lock = trio.Lock()
         self._began_with_state = bool(replica.version)
         self._snapshots = self._new_snapshots()
@@ -122,8 +127,11 @@ class StateSync:
 
     async def adopt(self, fragment: int, counted: Tensor | None, averager: Averager) -> bool:
         """Adopt the fetched state, which may include our proposal `counted`. False if not finite."""
-        replica, state = self._replica, self._fetcher.fetched.pop(fragment)
-        history, before, me = state.history, replica.histories[fragment], self._context.me
+        replica = self._replica
+        state = self._fetcher.fetched.pop(fragment)
+        history = state.history
+        before = replica.histories[fragment]
+        me = self._context.me
         ancestry, parted_at = state.joined(replica, me) if fragment == 0 else (None, None)
         if parted_at is not None:
             await self._hooks.abandons(parted_at)
@@ -139,7 +147,8 @@ class StateSync:
         if self.replay:
             self.replay.adopted(fragment)
         # Another lineage may repeat versions.
-        self._snapshots, self.final_state = self._new_snapshots(), None
+        self._snapshots = self._new_snapshots()
+        self.final_state = None
         averager.core.rewind(f"{OUTER}/{fragment}")
         self.lineage.adopted(fragment)
         self.repairs += state.repairs
@@ -158,9 +167,13 @@ class StateSync:
 
     def _new_snapshots(self) -> Snapshots:
         return Snapshots(
-            self._part, self._compute, self._codec,
-            asked_max=len(self._replica.fragments), folder=self._context.folder, state_lock=self._lock,
-        )  # fmt: skip
+            self._part,
+            self._compute,
+            self._codec,
+            asked_max=len(self._replica.fragments),
+            folder=self._context.folder,
+            state_lock=self._lock,
+        )
 
     async def _answer_state(self, incoming: Incoming) -> Answer:
         if self.replay:

@@ -39,7 +39,8 @@ def formatted(value: Any, code: str) -> str | None:
 
 
 def _digits(number: Decimal, parts: re.Match[str]) -> str:
-    fixed, optional = len(parts["fixed"] or ""), len(parts["optional"] or "")
+    fixed = len(parts["fixed"] or "")
+    optional = len(parts["optional"] or "")
     rounded = number.quantize(Decimal(1).scaleb(-fixed - optional), context=_EXACT)
     whole, _, fraction = format(rounded, ",f" if "," in parts["whole"] else "f").partition(".")
     fraction = fraction[:fixed] + fraction[fixed:].rstrip("0")

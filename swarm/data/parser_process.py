@@ -36,7 +36,10 @@ FILE_CPU_S: Final = 600.0
 """CPU time per file. 1,000 pages take a minute on a slow machine; no known valid file needs more."""
 _COMMAND: Final = (sys.executable, "-P", "-m", "murmura.swarm.data.parser_process")
 _FRAME: Final = struct.Struct("<cI")
-_TEXT, _END, _PROBLEM, _UNAVAILABLE = b"t", b"e", b"p", b"u"
+_TEXT = b"t"
+_END = b"e"
+_PROBLEM = b"p"
+_UNAVAILABLE = b"u"
 _CRASHES: Final = (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE)
 """How a file's content can end a native library."""
 _FORBIDDEN: Final = (
@@ -148,7 +151,8 @@ def main() -> None:
     """Serve requests until the input ends."""
     cap_memory(MEMORY_MAX)
     logging.disable()  # pypdf warns of every oddity
-    requests, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
+    requests = sys.stdin.buffer
+    answers = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # keep library output out of our responses
     armed = False
     for line in requests:

@@ -53,7 +53,8 @@ def partition(
         sizes[extra] += 1
     if kind == "dirichlet":
         return _dirichlet(labels, order, sizes, alpha, rng)
-    parts, start = [], 0
+    parts = []
+    start = 0
     for size in sizes:
         parts.append(sorted(order[start : start + size]))
         start += size

@@ -44,7 +44,8 @@ def standardised(images: Images, *, held_out: float, seed: int) -> Split:
     train, test = held_out_split(len(images.y), held_out=held_out, seed=seed)
     # Computed from bytes in float64, so every peer gets the same two values.
     seen = images.x[train]
-    mean, deviation = float(seen.mean(dtype=np.float64)), float(seen.std(dtype=np.float64))
+    mean = float(seen.mean(dtype=np.float64))
+    deviation = float(seen.std(dtype=np.float64))
     x = torch.from_numpy(np.ascontiguousarray(images.x.transpose(0, 3, 1, 2))).float()
     x.sub_(mean).div_(deviation or 1.0)
     everything = Samples(x, torch.from_numpy(images.y))

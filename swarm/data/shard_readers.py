@@ -66,7 +66,10 @@ def _object(line: bytes) -> dict[str, object] | None:
 
 
 def _pieces(values: Iterator[object], column: str) -> Iterator[str]:
-    documents, size, rows, unusable = [], 0, 0, 0
+    documents = []
+    size = 0
+    rows = 0
+    unusable = 0
     for value in values:
         rows += 1
         if not (text := value.replace(SEPARATOR, "") if isinstance(value, str) else ""):
@@ -75,7 +78,8 @@ def _pieces(values: Iterator[object], column: str) -> Iterator[str]:
         documents.append(text + SEPARATOR)
         if (size := size + len(text)) >= _PIECE_CHARACTERS:
             yield "".join(documents)
-            documents, size = [], 0
+            documents = []
+            size = 0
     if unusable == rows:
         raise ContentError(f"has no text in the column {column!r}")
     yield "".join(documents)

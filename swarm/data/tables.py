@@ -100,12 +100,14 @@ def jsonl_rows(lines: Lines) -> Iterator[Any]:
 
 def json_rows(lines: Lines) -> Iterator[Any]:
     """Yield the items of a file that is one JSON list, however long it is. Raises UnreadableError."""
-    decoder, text = json.JSONDecoder(), ""
+    decoder = json.JSONDecoder()
+    text = ""
     while block := lines.block(
         max(_BLOCK, len(text))
     ):  # so that a long item is not tried too often
         text += block
-        at, whole = 0, True
+        at = 0
+        whole = True
         while whole and (start := _ITEM.search(text, at)):
             try:
                 row, at = decoder.raw_decode(text, start.start())

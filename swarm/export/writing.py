@@ -19,8 +19,12 @@ from murmura.swarm.state.start import PARAMETERS_SUFFIX
 __all__ = ["describe", "save_model", "write_export"]
 
 _OPTIONAL_FACTS: Final = (
-    *("validation_loss", "models"),
-    *("moe", "trunks", "expert_steps_min", "expert_steps_max"),
+    "validation_loss",
+    "models",
+    "moe",
+    "trunks",
+    "expert_steps_min",
+    "expert_steps_max",
 )
 """Keys of `StoredModel.about`. They are None where they do not apply."""
 

@@ -57,7 +57,8 @@ class FileFetcher:
         """
         donors = [donor for donor in donors if donor not in self._false]
         chunks = ChunkFetch(
-            *(self._caller, self._codec),
+            self._caller,
+            self._codec,
             part=sha256,
             version=VERSION,
             service=FILES_SERVICE,

@@ -25,7 +25,9 @@ def manifest_of(path: Path, sha256: str) -> Manifest | None:
 
 def describe(file: BinaryIO, name: str) -> tuple[Manifest, str]:
     """Read a stream, and return its manifest under this name and its hash. Raises OSError."""
-    chunks, whole, size = [], hashlib.sha256(), 0
+    chunks = []
+    whole = hashlib.sha256()
+    size = 0
     while data := file.read(CHUNK_BYTES):
         chunks.append(hashlib.sha256(data).digest())
         whole.update(data)

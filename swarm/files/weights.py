@@ -56,7 +56,8 @@ def header_span(path: Path) -> range:
 
 def tensor_spans(path: Path) -> dict[str, range]:
     """Return where a safetensors file has each tensor. Raises DataError, OSError."""
-    header, size = header_span(path), path.stat().st_size
+    header = header_span(path)
+    size = path.stat().st_size
     with path.open("rb") as file:
         file.seek(header.start)
         raw = file.read(len(header))

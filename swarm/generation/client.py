@@ -184,7 +184,8 @@ class _Session:
                 nursery.start_soon(self._notify, peer, ReleaseCall(session=self._number))
 
     async def feed(self, tokens: Sequence[int]) -> Prediction:
-        route, swarm = self._route, self._client.swarm()
+        route = self._route
+        swarm = self._client.swarm()
         if self.scope.deadline == math.inf:
             raise GenerationError("an earlier call of this session is still running")
         self.scope.deadline = math.inf
@@ -210,7 +211,8 @@ class _Session:
         return Prediction(likeliest, logits, swarm.step if step is None else step)
 
     async def _feed_stage(self, feed: Feed) -> None:
-        client, inputs = self._client, self._output
+        client = self._client
+        inputs = self._output
         if feed.stage == 0:
             chunk = self._tokens[feed.position : feed.position + feed.count]
             (spec,) = client.shapes.inputs(0, feed.count)

@@ -73,7 +73,8 @@ class Decoder:
 
     def keep(self, hosted: HostedModule) -> None:
         """Copy the trained parameters before a step changes them."""
-        flat, device = hosted.flat.detach(), hosted.device
+        flat = hosted.flat.detach()
+        device = hosted.device
         fits = device.type != "cpu" and flat.nbytes <= _DEVICE_SHARE * free_bytes(device)
         self.copies[hosted.version] = (
             flat.to(device, copy=True) if fits else spool.clone(flat, self._folder)

@@ -73,7 +73,8 @@ class Samples:
     async def _sample(self, writer: _StageWriter, client: GenerationClient) -> bool:
         """Return whether the final model has given its sample."""
         for retry_s in _RETRIES_S:
-            began_s, self._due = trio.current_time(), trio.Event()
+            began_s = trio.current_time()
+            self._due = trio.Event()
             self._next_s = began_s + _SECONDS_MAX / _SHARE
             try:
                 swarm = client.swarm()
@@ -99,7 +100,8 @@ async def score_answers(
     run: RunSpec, text: RunText, client: GenerationClient, training_s: float
 ) -> Answers | None:
     """Score the final model of a run on conversations. Raises GenerationError."""
-    deadline_s, chat = deadline_after(training_s), format_of(run.data)
+    deadline_s = deadline_after(training_s)
+    chat = format_of(run.data)
 
     def score() -> Answers | None:
         assert isinstance(run.model, HuggingFaceSpec)
@@ -109,7 +111,10 @@ async def score_answers(
         model = language_model(Path(run.model.folder), session, chat)
         assert isinstance(model.codec, TokenCodec)
         return sampled_answers(
-            *(text, model.codec.tokenizer, chat, partial(ask_in_turn, model)),
+            text,
+            model.codec.tokenizer,
+            chat,
+            partial(ask_in_turn, model),
             step=run.training.steps,
             deadline_s=deadline_s,
         )

@@ -144,7 +144,8 @@ class GenerationServer:
             raise Refusal("failed", f"this node has not loaded stage {call.stage}")
         if hosting.term != call.weights.term:
             raise Refusal("step-passed", "the run has restarted from a checkpoint")
-        served, hosted = self._served_for(hosting), hosting.hosted
+        served = self._served_for(hosting)
+        hosted = hosting.hosted
         if isinstance(call, FeedCall):
             return Answer(None, await self._feed(served, hosted, peer, call, tensors))
         served.sessions.hold(
@@ -170,7 +171,8 @@ class GenerationServer:
         call: FeedCall,
         tensors: Sequence[WireTensor],
     ) -> Sequence[WireTensor]:
-        shapes, sessions = self._shapes, served.sessions
+        shapes = self._shapes
+        sessions = served.sessions
         check_untrusted(tensors, shapes.inputs(call.stage, call.count), shapes.vocabulary)
         if served.size is None:
             served.size = await self._compute.run(served.decoder.measure, hosted)

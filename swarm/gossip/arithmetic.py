@@ -73,7 +73,8 @@ def moments(vector: Tensor, table: Table) -> Moments:
     Args:
       vector: (table.elements,) float32 or float64. Any values; infinite and NaN show in `finite`.
     """
-    means, variances = [], []
+    means = []
+    variances = []
     scratch = torch.empty(min(_BLOCK, table.elements), dtype=vector.dtype)
     rounding = ROUNDING[vector.dtype]
     for start, end in table.bounds:

@@ -69,7 +69,8 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
 
     async def _resume(self, learner: Learner, resources: Resources) -> bool:
         """Load the stored model, and return whether training continues from one."""
-        best, compute = self._context.checkpoints.best, resources.compute
+        best = self._context.checkpoints.best
+        compute = resources.compute
         if not (self._has_data and may_recover(self._run, best)):
             return await self._own.resume(learner, compute)
         baseline = await compute.run_own(probe_losses, learner)
@@ -146,7 +147,8 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         return None
 
     def progress(self) -> Progress:
-        progress, peer = super().progress(), self._peer
+        progress = super().progress()
+        peer = self._peer
         if peer is None:
             return progress
         is_waiting = peer.core.waits_for_peers > 0 and not peer.core.awaits_holder
@@ -155,7 +157,8 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
 
     def detail(self) -> dict[str, Any]:
         status = super().detail()
-        peer, models = self._peer, self._model
+        peer = self._peer
+        models = self._model
         if peer is None or models is None:
             return status
         now_s = trio.current_time()
@@ -210,7 +213,8 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         """Write this peer's model, or the mean of the neighbourhood's."""
         if options.get("best"):
             return await self._write_best(path, options)
-        peer, models = self._peer, self._model
+        peer = self._peer
+        models = self._model
         if peer is None or models is None or not (self._has_data or peer.finished):
             raise ExportRefusedError("this node has not started training yet")
         vectors = [await peer.on_model(models.copy)]

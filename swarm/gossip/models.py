@@ -111,7 +111,8 @@ class Models:
         """Return whether one of these parts, in place of ours, clearly raises the loss on our data."""
         if (evaluator := self.learner.evaluator) is None:
             return False
-        table, batch = self.parts[part], evaluator.batches(self.learner.trained)
+        table = self.parts[part]
+        batch = evaluator.batches(self.learner.trained)
         vector = spool.clone(self.learner.flat, None)
         limit = (1 + _WORSE_SHARE) * evaluator.score(vector, batch) + _WORSE_LOSS
         for model in models:

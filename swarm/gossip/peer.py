@@ -313,7 +313,8 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             return
         if await self._compute.run_own(self._models.is_much_worse, part, models):
             lead = trained - min(model.push.trained if model.push else 0 for model in models)
-            own, checkpoints = self._hooks.own_part(), self._context.checkpoints
+            own = self._hooks.own_part()
+            checkpoints = self._context.checkpoints
             self.diluted = await checkpoints.abandon(own, self._compute, steps=max(1, lead))
             log.warning("%s", *self.warnings)
 
@@ -360,7 +361,8 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
     # --- outgoing pushes ---
 
     async def _push(self, effect: PushModel, part: Tensor) -> None:
-        peer, push = effect.peer, effect.push
+        peer = effect.peer
+        push = effect.push
         began_s = trio.current_time()
         try:
             verdict = await self._ask(
@@ -422,12 +424,17 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         try:
             self._driver.feed(
                 ModelArrived(
-                    trio.current_time(), incoming.peer, push, handle,
+                    trio.current_time(),
+                    incoming.peer,
+                    push,
+                    handle,
                     elements=_elements(wire),
-                    dtype_right=wire is not None and expected is not None and wire.spec.dtype == expected.dtype,
+                    dtype_right=wire is not None
+                    and expected is not None
+                    and wire.spec.dtype == expected.dtype,
                     finite=finite,
                 )
-            )  # fmt: skip
+            )
             await answered.wait()
         finally:
             del self._answers[handle]
@@ -446,7 +453,8 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
 
     async def _offer(self) -> ModelOffer:
         """Return the offer of our fetchable model, which is hashed on demand."""
-        status, vector = self.core.offer, self._models.newest
+        status = self.core.offer
+        vector = self._models.newest
         layout = self._models.layout.digest
         if status is None or vector is None:
             nothing = self.core.status
@@ -461,12 +469,18 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
                 status.sequence,
                 self._context.folder,
             )
-            self._offered, self._offered_of = snapshot, version
+            self._offered = snapshot
+            self._offered_of = version
             self.snapshots.keep(snapshot, offered=True)
         unsigned = ModelOffer(
-            status.epoch, status.sequence, layout, status.trained, status.averages,
-            self._offered.manifest.root, b"",
-        )  # fmt: skip
+            status.epoch,
+            status.sequence,
+            layout,
+            status.trained,
+            status.averages,
+            self._offered.manifest.root,
+            b"",
+        )
         signed = signed_bytes(self._context.run.run_id, self._context.me, unsigned)
         return replace(unsigned, signature=self._context.signer.sign(signed))
 

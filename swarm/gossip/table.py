@@ -64,7 +64,8 @@ class Table:
     @classmethod
     def of_shapes(cls, shapes: Iterable[tuple[str, tuple[int, ...]]]) -> Table:
         """Lay out tensors consecutively, in this order."""
-        slots, start = [], 0
+        slots = []
+        start = 0
         for name, shape in shapes:
             slots.append(Slot(name, shape, start))
             start = slots[-1].end

@@ -45,17 +45,29 @@ class FlatAdamW:
         """Use torch's single kernel. No other peer needs the same bits as a GPU's own model."""
         from torch.optim.adamw import adamw
 
-        spec, split = self._spec, self._decayed_elements
+        spec = self._spec
+        split = self._decayed_elements
         for span, decay in ((slice(0, split), spec.weight_decay), (slice(split, None), 0.0)):
             parameters, *others = ([vector[span]] for vector in vectors)
             if len(parameters[0]):
                 count = torch.full((), step, dtype=torch.float32, device=parameters[0].device)
                 gradients, exp_avgs, exp_avg_sqs = others
                 adamw(
-                    parameters, gradients, exp_avgs, exp_avg_sqs, [], [count],
-                    fused=True, amsgrad=False, maximize=False,
-                    lr=rate, beta1=spec.beta1, beta2=spec.beta2, eps=spec.eps, weight_decay=decay,
-                )  # fmt: skip
+                    parameters,
+                    gradients,
+                    exp_avgs,
+                    exp_avg_sqs,
+                    [],
+                    [count],
+                    fused=True,
+                    amsgrad=False,
+                    maximize=False,
+                    lr=rate,
+                    beta1=spec.beta1,
+                    beta2=spec.beta2,
+                    eps=spec.eps,
+                    weight_decay=decay,
+                )
 
 
 def adamw_step(

@@ -45,7 +45,11 @@ class FlatAdamW8:
         for span in spans(len(gradient)):
             first, second = self._first.read(span), self._second.read(span).square_()
             adamw_step(
-                *(self._spec, self._parameters[span], gradient[span], first, second),
+                self._spec,
+                self._parameters[span],
+                gradient[span],
+                first,
+                second,
                 decayed=self._decayed_elements - span.start,
                 rate=rate,
                 step=step,

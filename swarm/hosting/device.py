@@ -84,7 +84,8 @@ def gpu_named(wanted: str) -> str:
         if not _metal().is_available():
             raise DeviceError("torch finds no Apple GPU here, and --device asks for mps")
         return f"{METAL}:0"
-    found, index = gpus(), int(wanted.partition(":")[2] or 0)
+    found = gpus()
+    index = int(wanted.partition(":")[2] or 0)
     if index < len(found):
         return found[index]
     present = f"only {', '.join(found)}" if found else "no GPU"
@@ -115,7 +116,8 @@ def check_device(device: str) -> float:
 @torch.enable_grad()
 def _trial(device: torch.device) -> list[Tensor]:
     """Return the output and gradients of a one-layer language model, in the precision of training."""
-    functional, width = nn.functional, 64
+    functional = nn.functional
+    width = 64
     generator = torch.Generator().manual_seed(0)
     tokens = torch.randint(width, (2, 1, 32), generator=generator).to(device)
     drawn = torch.randn(3, width, width, generator=generator) / width**0.5

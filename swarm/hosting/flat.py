@@ -52,7 +52,8 @@ class FlatLayout:
     """The order of a module's parameters in a flat vector. `keeps_order` takes that of `shapes`."""
 
     def __init__(self, shapes: Mapping[str, tuple[int, ...]], *, keeps_order: bool = False) -> None:
-        pieces, start = [], 0
+        pieces = []
+        start = 0
         by_decay = sorted(shapes, key=lambda name: (not is_decayed(name, shapes[name]), name))
         for name in shapes if keeps_order else by_decay:
             end = start + math.prod(shapes[name])

@@ -36,7 +36,8 @@ def orthogonalize(matrices: Tensor) -> Tensor:
         gram = torch.bmm(x, x.mT)
         if index == 0:  # its norm is a tighter bound on the largest singular value
             bound = torch.linalg.matrix_norm(gram, keepdim=True).clamp(min=1e-12)
-            x, gram = x.div_(bound.sqrt()), gram.div_(bound)
+            x = x.div_(bound.sqrt())
+            gram = gram.div_(bound)
         x = torch.baddbmm(x, torch.baddbmm(gram, gram, gram, beta=b, alpha=c), x, beta=a)
     return x
 

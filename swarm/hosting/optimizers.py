@@ -86,7 +86,8 @@ class FlatSgd:
     @torch.no_grad()
     def apply(self, gradient: Tensor, *, rate: float, step: int) -> None:
         for span in spans(len(gradient)):
-            parameters, momentum = self._parameters[span], self.momentum[span]
+            parameters = self._parameters[span]
+            momentum = self.momentum[span]
             decayed = gradient[span].add(parameters, alpha=self._spec.weight_decay)
             # As in torch, the momentum starts at the first gradient.
             momentum.mul_(self._spec.momentum if step else 0.0).add_(decayed)

@@ -67,7 +67,9 @@ class Activity:
 
     def __enter__(self) -> None:
         """Begin a task on the calling thread."""
-        self._layers_computed, self._position, self._modules = 0, None, len(sys.modules)
+        self._layers_computed = 0
+        self._position = None
+        self._modules = len(sys.modules)
         self._advanced_s = self._began_s = self._clock()
         _current.activity = self
 

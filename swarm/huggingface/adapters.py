@@ -50,8 +50,15 @@ _KEYS: Final = {"r": "rank", "lora_alpha": "alpha", "target_modules": "targets"}
 """`peft`'s names for the run's settings."""
 _WITHOUT_EFFECT: Final = frozenset(
     (
-        *("auto_mapping", "base_model_name_or_path", "fan_in_fan_out", "inference_mode"),
-        *("lora_dropout", "megatron_core", "peft_type", "peft_version", "qalora_group_size"),
+        "auto_mapping",
+        "base_model_name_or_path",
+        "fan_in_fan_out",
+        "inference_mode",
+        "lora_dropout",
+        "megatron_core",
+        "peft_type",
+        "peft_version",
+        "qalora_group_size",
     )
 )
 """Settings that do not change what loaded adapters compute."""
@@ -165,8 +172,10 @@ class Merger:
         """Return a weight of the base model with its adapter added. Call it once per weight."""
         if (layer := self._layers.pop(name, None)) is None:
             return weight
-        owner, attribute = layer.get_base_layer(), name.rpartition(".")[2]
-        placeholder, result = getattr(owner, attribute), nn.Parameter(weight.float())
+        owner = layer.get_base_layer()
+        attribute = name.rpartition(".")[2]
+        placeholder = getattr(owner, attribute)
+        result = nn.Parameter(weight.float())
         setattr(owner, attribute, result)
         layer.merge()
         setattr(owner, attribute, placeholder)
@@ -251,7 +260,8 @@ def _in_our_terms(config: dict[str, Any]) -> dict[str, Any]:
     """Undo what `save_adapters` does for experts and encoders."""
     if config.get("exclude_modules") == _ENCODERS:
         config = config | {"exclude_modules": None}
-    modules, experts = config.get("target_modules") or [], config.get("target_parameters")
+    modules = config.get("target_modules") or []
+    experts = config.get("target_parameters")
     if (
         isinstance(modules, list)
         and isinstance(experts, list)

@@ -13,19 +13,48 @@ from collections.abc import Collection
 from typing import Any, Final
 
 _UNDECLARED: Final = {
-    *("model_type", "num_labels", "rope_scaling", "rope_parameters", "per_layer_config"),
-    *("hidden_act", "layer_types", "position_embedding_type", "scoring_func", "topk_method"),
-    *("hybrid_override_pattern", "mtp_hybrid_override_pattern", "index_topk_pattern"),
-    *("sliding_window_pattern", "linear_attn_config", "sparse_attention_config", "loop_config"),
-    *("attention_layers", "mtp", "skip", "whisper_config", "id2lang", "lang2id"),
+    "model_type",
+    "num_labels",
+    "rope_scaling",
+    "rope_parameters",
+    "per_layer_config",
+    "hidden_act",
+    "layer_types",
+    "position_embedding_type",
+    "scoring_func",
+    "topk_method",
+    "hybrid_override_pattern",
+    "mtp_hybrid_override_pattern",
+    "index_topk_pattern",
+    "sliding_window_pattern",
+    "linear_attn_config",
+    "sparse_attention_config",
+    "loop_config",
+    "attention_layers",
+    "mtp",
+    "skip",
+    "whisper_config",
+    "id2lang",
+    "lang2id",
 }
 """Keys that describe a model although its config class may not declare them."""
 _LABELS: Final = {"id2label", "label2id", "vocabulary_map"}
 """Maps of arbitrary text."""
 _TOKENIZER: Final = {
-    *("added_tokens_decoder", "backend", "chat_template", "errors", "model_input_names"),
-    *("padding_side", "truncation_side", "truncation_strategy", "src_lang", "tgt_lang"),
-    *("processor_class", "tokenizer_class", "response_schema", "response_template"),
+    "added_tokens_decoder",
+    "backend",
+    "chat_template",
+    "errors",
+    "model_input_names",
+    "padding_side",
+    "truncation_side",
+    "truncation_strategy",
+    "src_lang",
+    "tgt_lang",
+    "processor_class",
+    "tokenizer_class",
+    "response_schema",
+    "response_template",
 }
 _GENERATION: Final = {"early_stopping", "stop_strings", "transformers_version"}
 _RUNTIME: Final = re.compile(

@@ -151,8 +151,10 @@ def skeleton(config: PreTrainedConfig) -> Any:
 @offline()
 def open_weights(folder: Path, files: int, network: Any, *, partial: bool = False) -> Tensors:
     """Return the tensors for a whole network or a stage, to be read on demand. Raises DataError."""
-    config, paths = open_config(folder), weight_files(folder, files, partial=partial)
-    whole, names = open_composite(folder), list(network.state_dict())
+    config = open_config(folder)
+    paths = weight_files(folder, files, partial=partial)
+    whole = open_composite(folder)
+    names = list(network.state_dict())
     is_part = whole is not None and network.config.model_type != whole.model_type
     if whole is not None:
         config = whole
@@ -221,8 +223,12 @@ def _with_weights(config: PreTrainedConfig, files: list[Path]) -> nn.Module:
         # Without a directory name, the library reads only what it is given.
         with quietly():
             network, told = kind.from_pretrained(
-                None, config=config, state_dict=tensors, dtype=torch.float32, output_loading_info=True
-            )  # fmt: skip
+                None,
+                config=config,
+                state_dict=tensors,
+                dtype=torch.float32,
+                output_loading_info=True,
+            )
     except (SafetensorError, OSError) as error:
         raise DataError(f"the weights in {files[0].parent} cannot be read: {error}") from error
     except (ValueError, RuntimeError, KeyError, TypeError) as error:

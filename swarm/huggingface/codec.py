@@ -43,10 +43,8 @@ class TokenCodec:
 
     def token_bytes(self, token: int) -> bytes:
         # Some decoders strip a space that opens the text, so decode the token twice in a row.
-        once, twice = (
-            self.tokenizer.decode([token], False),
-            self.tokenizer.decode([token] * 2, False),
-        )
+        once = self.tokenizer.decode([token], False)
+        twice = self.tokenizer.decode([token] * 2, False)
         if _INCOMPLETE not in once:
             return str(twice.removeprefix(once) or once).encode()
         name = str(self.tokenizer.id_to_token(token))

@@ -196,7 +196,8 @@ def _cached_difference(config: PreTrainedConfig) -> float:
 def _difference(config: PreTrainedConfig) -> float:
     """Return the output and gradient error of a three-stage split, relative to the largest value."""
     whole, stages, tokens = _trial(config)
-    x, targets = tokens[:, :-1], tokens[:, 1:]
+    x = tokens[:, :-1]
+    targets = tokens[:, 1:]
     wanted = _trained(whole, [whole], x, targets)
     found = _trained(stages[-1], stages, x, targets)
     if wanted.keys() != found.keys():

@@ -36,7 +36,8 @@ def quietly() -> Iterator[None]:
     """Suppress `transformers` progress bars and tables. Callers report errors themselves."""
     from transformers.utils import logging
 
-    before, bars = logging.get_verbosity(), logging.is_progress_bar_enabled()
+    before = logging.get_verbosity()
+    bars = logging.is_progress_bar_enabled()
     logging.set_verbosity_error()
     logging.disable_progress_bar()
     try:

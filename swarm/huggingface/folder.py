@@ -29,15 +29,26 @@ PARTIAL_LIST: Final = "partial.files"
 SPARSE_SUFFIX: Final = ".sparse"
 """Suffix of a weight file with holes, so that no other program loads it."""
 _SMALL: Final = (
-    *(CONFIG, TOKENIZER, GENERATION_CONFIG, "tokenizer_config.json"),
-    *("special_tokens_map.json", "chat_template.jinja"),
+    CONFIG,
+    TOKENIZER,
+    GENERATION_CONFIG,
+    "tokenizer_config.json",
+    "special_tokens_map.json",
+    "chat_template.jinja",
 )
 _WEIGHTS: Final = re.compile(r"model(-\d{5}-of-\d{5})?\.safetensors")
 FILES: Final = (*_SMALL, "model.safetensors", "model-*.safetensors", "model.safetensors.index.json")
 """Patterns of all files that are ever read from a model directory."""
 TOKENIZER_EXTRAS: Final = (
-    *("tokenizer.model", "tokenizer.model.v3", "spiece.model", "sentencepiece.bpe.model"),
-    *("tekken.json", "vocab.json", "vocab.txt", "merges.txt", "added_tokens.json"),
+    "tokenizer.model",
+    "tokenizer.model.v3",
+    "spiece.model",
+    "sentencepiece.bpe.model",
+    "tekken.json",
+    "vocab.json",
+    "vocab.txt",
+    "merges.txt",
+    "added_tokens.json",
 )
 """Never parsed here, but copied to exports for converters. Hashed from version 2 of the list."""
 PROCESSOR_CONFIGS: Final = (
@@ -225,7 +236,8 @@ def _hashed(path: Path) -> NamedFile:
 @functools.lru_cache(maxsize=1024)
 def _hashed_once(path: Path, *as_it_is: int) -> NamedFile:
     """A node asks several times at its start, and weights take seconds."""
-    digest, size = hashlib.sha256(), 0
+    digest = hashlib.sha256()
+    size = 0
     with path.open("rb") as file:
         while data := file.read(_READ_BYTES):
             digest.update(data)

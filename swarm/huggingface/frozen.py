@@ -62,7 +62,9 @@ class FrozenWeight(Tensor):
         self = cls._make_wrapper_subclass(
             cls, form.shape, strides=form.stride(), dtype=dtype, device=stored.device
         )
-        self.stored, self.scales, self.transposed = stored, scales, transposed
+        self.stored = stored
+        self.scales = scales
+        self.transposed = transposed
         return self
 
     def __repr__(self) -> str:  # type: ignore[override]

@@ -21,7 +21,8 @@ def fuse_adapters(network: nn.Module) -> None:
 def _adapted(layer: Any, x: Tensor) -> Tensor:
     if layer.disable_adapters or layer.merged:
         return type(layer).forward(layer, x)  # type: ignore[no-any-return]
-    (name,), rows = layer.active_adapters, x.reshape(-1, x.size(-1))
+    (name,) = layer.active_adapters
+    rows = x.reshape(-1, x.size(-1))
     y: Tensor = layer.base_layer(rows)
     narrow = layer.lora_A[name](rows) * layer.scaling[name]
     if y._base is not None:  # modifying a view would make the backward pass copy it
@@ -40,7 +41,8 @@ class _CrossEntropy(torch.autograd.Function):
 
     @staticmethod
     def backward(ctx: Any, gradient: Tensor) -> tuple[Tensor, None]:
-        (log_probabilities, labels), weights = ctx.saved_tensors, gradient[:, None]
+        log_probabilities, labels = ctx.saved_tensors
+        weights = gradient[:, None]
         return log_probabilities.exp_().mul_(weights).scatter_add_(1, labels, -weights), None
 
 

@@ -34,7 +34,8 @@ def language_model(
     folder: Path, open_session: Callable[[], Session], chat: ChatFormat | TurnsSpec | None
 ) -> LanguageModel:
     """Describe a model whose weights are elsewhere, from its small files. Raises DataError."""
-    tokenizer, config = load_tokenizer(folder), open_config(folder).get_text_config()
+    tokenizer = load_tokenizer(folder)
+    config = open_config(folder).get_text_config()
     backend = open_tokenizer(folder) if isinstance(chat, TurnsSpec) else tokenizer.backend_tokenizer
     return LanguageModel(
         codec=TokenCodec(backend, end_of_text(folder) or 0),
@@ -111,7 +112,8 @@ def processors_of(folder: Path) -> Iterator[Processor]:
 
     file = folder / GENERATION_CONFIG
     settings = read_json(file) if file.is_file() else {}
-    penalty, size = settings.get("repetition_penalty"), settings.get("no_repeat_ngram_size")
+    penalty = settings.get("repetition_penalty")
+    size = settings.get("no_repeat_ngram_size")
     if isinstance(penalty, int | float) and 0.01 < penalty < 100:
         yield RepetitionPenaltyLogitsProcessor(float(penalty))
     if isinstance(size, int) and size > 0:

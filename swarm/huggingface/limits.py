@@ -52,7 +52,8 @@ def limited_modules() -> Iterator[None]:
     """Raise ValueError when this thread builds too many modules, which cost memory even on the meta device."""
     from torch.nn.modules.module import register_module_module_registration_hook
 
-    thread, count = threading.get_ident(), 0
+    thread = threading.get_ident()
+    count = 0
 
     def registered(*_: object) -> None:
         nonlocal count

@@ -74,10 +74,13 @@ def _forward(module: Any, x: Tensor, predicts: Tensor, labels: Tensor) -> tuple[
     # Padding is on the right, where causal attention ignores it. Only the router loss needs a mask.
     if x.is_floating_point():
         return token_losses(module, predicts, labels, inputs_embeds=x)
-    x, device = x.cpu(), device_of(module)
-    tokens, config = x.long().clamp(min=0), module.network.config
+    x = x.cpu()
+    device = device_of(module)
+    tokens = x.long().clamp(min=0)
+    config = module.network.config
     if not can_pack(config, x.size(1)):
-        tokens, mask = send(tokens, device), send((x != PADDING).long(), device)
+        tokens = send(tokens, device)
+        mask = send((x != PADDING).long(), device)
         return token_losses(module, predicts, labels, input_ids=tokens, attention_mask=mask)
     pack = Pack(tokens, predicts, device)
     inputs = {"input_ids": pack.tokens, "position_ids": pack.positions, "pack": pack}
@@ -93,9 +96,11 @@ def token_losses(
     Args:
       module: a `CausalLm`, whose memory limit is respected.
     """
-    network, savings = module.network, module.savings(predicts.numel())
+    network = module.network
+    savings = module.savings(predicts.numel())
     device = device_of(module)
-    places, labels = _places(predicts, device), send(labels, device)
+    places = _places(predicts, device)
+    labels = send(labels, device)
     with recomputing(network, savings.recomputed_layers):
         if savings.chunked_loss and module.can_chunk and len(labels):
             output, states = _predict(network, places, inputs, positions=1)

@@ -49,7 +49,8 @@ class Padding:
         kept = kept[:, : int(kept.any(dim=0).sum())]
         sources = kept.flatten().cumsum(0).sub(1).view_as(kept)
         sources[:, :prefix] = torch.arange(prefix)
-        self._shape, self._is_dense = kept.shape, bool(kept.all())
+        self._shape = kept.shape
+        self._is_dense = bool(kept.all())
         self._sources = send(sources.flatten(), device)
         self._places = send(kept.flatten().nonzero().flatten(), device)
 
@@ -108,7 +109,8 @@ def packed_attention(config: Any) -> AbstractContextManager[None]:
 @contextmanager
 def attention(config: Any, implementation: str) -> Iterator[None]:
     """Use another attention implementation within this block."""
-    before, config._attn_implementation = config._attn_implementation, implementation
+    before = config._attn_implementation
+    config._attn_implementation = implementation
     try:
         yield
     finally:

@@ -47,7 +47,8 @@ def quantize(rows: Tensor, bits: int) -> tuple[Tensor, Tensor]:
 
 def dequantize(codes: Tensor, scales: Tensor, dtype: torch.dtype) -> Tensor:
     """Decode what `quantize` returned, or a stack of such matrices."""
-    shape, factors = (*scales.shape[:-1], scales.size(-1) * BLOCK), scales.float().reshape(-1)
+    shape = (*scales.shape[:-1], scales.size(-1) * BLOCK)
+    factors = scales.float().reshape(-1)
     if codes.dtype == torch.int8:
         blocks = codes.float().reshape(-1, BLOCK).mul_(factors[:, None] / _INT8_MAX)
         return blocks.to(dtype).view(shape)

@@ -104,7 +104,8 @@ def main() -> None:
 
     serialized, split_special, reserve_s = json.loads(sys.stdin.readline())
     signal.setitimer(signal.ITIMER_PROF, reserve_s)
-    tokenizer, tokens_left = Tokenizer.from_str(serialized), _RESERVE_TOKENS
+    tokenizer = Tokenizer.from_str(serialized)
+    tokens_left = _RESERVE_TOKENS
     tokenizer.encode_special_tokens = split_special
     for line in sys.stdin:
         texts, offsets = json.loads(line)

@@ -72,7 +72,8 @@ def run_tokens(
       path: Overrides the location of the text in the run file.
       kept_in: A directory that caches the tokens for the next start.
     """
-    tokenizer, end = TokenizerProcess(open_tokenizer(model)), end_of_text(model)
+    tokenizer = TokenizerProcess(open_tokenizer(model))
+    end = end_of_text(model)
     cut = _blocks
     if isinstance(spec, ChatsSpec):
         cut, end = _blocks_of_chats, None  # an answer has its own end

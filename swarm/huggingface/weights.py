@@ -46,12 +46,14 @@ class Weights:
         self._converters = {p: rule for rule in converters for p in rule.source_patterns}
         self._sources: dict[str, list[tuple[str, str | None]]] = {}
         """By name in the network: the keys in the files, each with the pattern of its converter."""
-        state, prefix = network.state_dict(keep_vars=True), network.base_model_prefix
+        state = network.state_dict(keep_vars=True)
+        prefix = network.base_model_prefix
         self._shapes = {name: tensor.shape for name, tensor in state.items()}
         for key in sorted(self._files, key=loading.dot_natural_key):
             name, pattern = loading.rename_source_key(key, renamings, converters, prefix, state)
             if name not in state:
-                name, pattern = key, None
+                name = key
+                pattern = None
             self._sources.setdefault(name, []).append((key, pattern))
         if tied:
             ends = [f"{name}.weight" for name, m in network.named_modules() if m in _ends(network)]

@@ -34,7 +34,8 @@ class WindowSession:
     step = None
 
     def __init__(self, module: nn.Module, context: int) -> None:
-        self._module, self._context = module, context
+        self._module = module
+        self._context = context
         self._window: list[int] = []
 
     def feed(self, tokens: Sequence[int]) -> Tensor:

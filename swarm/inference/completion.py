@@ -52,7 +52,8 @@ class Completion:
         logprobs: int | None = None,
         scores_prompt: bool = False,
     ) -> None:
-        room, needed = model.context - len(prompt), 1 if max_tokens is None else max_tokens
+        room = model.context - len(prompt)
+        needed = 1 if max_tokens is None else max_tokens
         if room < needed:
             raise ContextError(  # clients recognize the first words
                 f"this model's maximum context length is {model.context:,} tokens, but the prompt"
@@ -79,7 +80,8 @@ class Completion:
         """The expert that answers, if the model has several. Set with the first token."""
         default = room if model.render else min(room, PLAIN_TOKENS)
         self.limit = default if max_tokens is None else max_tokens
-        self._top, self._scores_prompt = logprobs, scores_prompt
+        self._top = logprobs
+        self._scores_prompt = scores_prompt
         sampler = Sampler(sampling, len(prompt), model.processors)
         self._pieces = self._generate(model, sampler, StopSequences(stop))
 
@@ -96,11 +98,14 @@ class Completion:
     def _generate(
         self, model: LanguageModel, sampler: Sampler, stop: StopSequences
     ) -> Generator[str]:
-        decoder, sequence = model.codec.decoder(self.prompt), list(self.prompt)
-        piece, ended = "", False
+        decoder = model.codec.decoder(self.prompt)
+        sequence = list(self.prompt)
+        piece = ""
+        ended = False
         with closing(model.open_session()) as session:
             logits = yield from self._read_prompt(session)
-            self.step, self.expert = session.step, getattr(session, "expert", None)
+            self.step = session.step
+            self.expert = getattr(session, "expert", None)
             while self.limit:
                 token = sampler(sequence, logits)
                 sequence.append(token)
@@ -114,7 +119,8 @@ class Completion:
                 if final or stop.found:
                     break
                 yield piece
-                logits, self.step = session.feed([token]), session.step
+                logits = session.feed([token])
+                self.step = session.step
         self.finish_reason = "stop" if ended or stop.found else "length"
         yield piece
 

@@ -124,7 +124,8 @@ class SlidingSession:
     """A session without a length limit: when the context is full, it keeps the later half."""
 
     def __init__(self, open_session: Callable[[], Session], context: int) -> None:
-        self._open, self._context = open_session, context
+        self._open = open_session
+        self._context = context
         self._session = open_session()
         self._window: list[int] = []
 
@@ -138,7 +139,8 @@ class SlidingSession:
         if len(self._window) >= self._context:
             del self._window[: -(self._context // 2)]
             self._session.close()
-            self._session, tokens = self._open(), tuple(self._window)
+            self._session = self._open()
+            tokens = tuple(self._window)
         return self._session.feed(tokens)
 
     def close(self) -> None:

@@ -87,7 +87,8 @@ class ReplyParser:
     def __init__(
         self, prompt: str, syntax: CallSyntax | None = None, tools: Sequence[str] = ()
     ) -> None:
-        self._syntax, self._tools = syntax, tools
+        self._syntax = syntax
+        self._tools = tools
         self._call_openers = syntax.openers if syntax and tools else ()
         ending = prompt.rstrip()
         self._block = next((block for block in _BLOCKS if ending.endswith(block.opener)), None)
@@ -122,7 +123,8 @@ class ReplyParser:
             self._strips = True
         markers = (*(block.opener for block in _BLOCKS), *_BETWEEN, *self._call_openers)
         if block := next((block for block in _BLOCKS if text.startswith(block.opener)), None):
-            self._held, self._strips = text.removeprefix(block.opener), block.is_reasoning
+            self._held = text.removeprefix(block.opener)
+            self._strips = block.is_reasoning
         elif final or not any(marker.startswith(text) for marker in markers):
             block = _PLAIN
         self._block = block
@@ -136,7 +138,9 @@ class ReplyParser:
         if found := [(text.find(end), end) for end in ends if end in text]:
             at, end = min(found)
             before = text[:at].rstrip()
-            self._block, self._strips, self._calling = None, True, end != block.closer
+            self._block = None
+            self._strips = True
+            self._calling = end != block.closer
             self._held = text[len(before) if self._calling else at + len(end) :]
             return before
         if not ends or (final and not block.is_reasoning):

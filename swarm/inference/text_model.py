@@ -75,7 +75,8 @@ class TextModel:
         seed: int | None = None,
     ) -> Iterator[int]:
         """Yield the bytes that follow, one by one. An empty prompt is the start of a file."""
-        session, generator = WindowSession(self.module, self.context), seeded(seed)
+        session = WindowSession(self.module, self.context)
+        generator = seeded(seed)
         new = list(prompt or END_OF_FILE)
         for _ in range(length):
             new = [drawn(session.feed(new), temperature, generator)]

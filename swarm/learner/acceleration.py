@@ -46,7 +46,8 @@ class Acceleration:
     def __init__(
         self, run: RunSpec, hosted: HostedModule, wanted: Speedups, spare_bytes: int | None
     ) -> None:
-        module, self._device = hosted.module, hosted.device
+        module = hosted.module
+        self._device = hosted.device
         wanted = NO_SPEEDUPS if run.security.verify else wanted
 
         def fits(size: int) -> bool:
@@ -93,7 +94,8 @@ class Acceleration:
             except Exception as error:  # noqa: BLE001 - any other cause recurs below
                 reason = str(error).strip().partition("\n")[0]
                 log.info("training continues without torch.compile: reason=%s", reason)
-                self._parts, self._compiled = [], {}
+                self._parts = []
+                self._compiled = {}
         started_s = time.perf_counter()
         loss = passes()
         self._trained_s += time.perf_counter() - started_s

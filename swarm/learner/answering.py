@@ -28,7 +28,8 @@ def score_answers(
     """Score the final parameters (n,) of a run on conversations, within a share of `training_s`."""
     from murmura.swarm.huggingface.text_model import writer_of
 
-    deadline_s, chat = deadline_after(training_s), format_of(run.data)
+    deadline_s = deadline_after(training_s)
+    chat = format_of(run.data)
     assert isinstance(run.model, HuggingFaceSpec)
     assert isinstance(chat, ChatFormat)
     model = writer_of(cast("CausalLm", hosted.module), Path(run.model.folder), chat=chat)
@@ -36,7 +37,10 @@ def score_answers(
     try:
         with hosted.using(parameters), precision(hosted.device):
             return sampled_answers(
-                *(corpus, model.tokenizer, chat, partial(ask_together, model)),
+                corpus,
+                model.tokenizer,
+                chat,
+                partial(ask_together, model),
                 step=run.training.steps,
                 deadline_s=deadline_s,
             )

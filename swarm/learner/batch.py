@@ -72,7 +72,8 @@ class ExampleBatch(Batch):
 
 def tensors_of(batch: TokenBatch) -> tuple[Tensor, Tensor]:
     """Return the inputs and targets without copying them."""
-    dtype, shape = getattr(torch, batch.spec.dtype), batch.spec.shape
+    dtype = getattr(torch, batch.spec.dtype)
+    shape = batch.spec.shape
     inputs = torch.frombuffer(batch.inputs, dtype=dtype).view(shape)
     return inputs, torch.frombuffer(batch.targets, dtype=dtype).view(shape)
 

@@ -134,7 +134,8 @@ class Learner:
         return self._train(self.task.batch_at(positions), scale * rate)
 
     def _train(self, batch: Batch, rate: float) -> TrainedBatch:
-        hosted, started_s = self.hosted, time.perf_counter()
+        hosted = self.hosted
+        started_s = time.perf_counter()
         value, gradient = self._differentiate(batch)
         gradient_s = time.perf_counter() - started_s
         self._add_proximal_term(gradient)
@@ -218,14 +219,17 @@ class Learner:
         return replace(found, sample=sample, taught_sample=taught)
 
     def _validate(self) -> Evaluation:
-        task, module, microbatches = self.task, self.hosted.module, self.passes.microbatches
+        task = self.task
+        module = self.hosted.module
+        microbatches = self.passes.microbatches
         if self.workers is not None and isinstance(task, TextTask):
             return task.evaluate_with(module, functools.partial(self._compute, gradient=False))
         with precision(self.hosted.device):
             return microbatches.retrying(lambda: task.evaluate(module, microbatches.split))
 
     def _write(self) -> tuple[Sample | None, Sample | None]:
-        task, module = self.task, self.hosted.module
+        task = self.task
+        module = self.hosted.module
         return task.write(module), task.write_taught(module) if isinstance(task, TextTask) else None
 
     @torch.no_grad()

@@ -36,7 +36,8 @@ class Microbatches:
         self._samples_max = samples_max
         self._tokens_max: int | None = None
         self._last_samples = 1
-        on_cpu, budget = hosted.device.type == "cpu", spare_bytes
+        on_cpu = hosted.device.type == "cpu"
+        budget = spare_bytes
         if not on_cpu:  # half of what the gradient leaves, because memory fragments
             budget = max(0, free_bytes(hosted.device) - hosted.flat.nbytes) // 2
         if isinstance(hosted.module, StageModule):
@@ -69,7 +70,8 @@ class Microbatches:
             release_cache(self._hosted.device)
 
     def _use_less(self) -> bool:
-        module, device = self._hosted.module, self._hosted.device
+        module = self._hosted.module
+        device = self._hosted.device
         if self._last_samples > 1:
             self._samples_max = self._last_samples = self._last_samples // 2
             log.warning("out of memory: samples_at_once=%d device=%s", self._samples_max, device)

@@ -46,7 +46,9 @@ class Passes:
         loss: Callable[[nn.Module, Batch], Tensor],
         acceleration: Acceleration,
     ) -> None:
-        self.hosted, self.microbatches, self._loss = hosted, microbatches, loss
+        self.hosted = hosted
+        self.microbatches = microbatches
+        self._loss = loss
         self.acceleration = acceleration
 
     def compute(self, share: Batch, samples: int, *, gradient: bool) -> float:

@@ -50,7 +50,8 @@ def personalize(
       folder: the run's directory, which has the member's validation split.
     """
     task = open_validation_task(run, folder)
-    quota, batch = task.quota, run.training.batch
+    quota = task.quota
+    batch = run.training.batch
     assert quota is not None
     batches = task.batches(0, salt=b"")
     learner = Learner(run, task, batches, seed=run.seed, device=device, spare_bytes=spare_bytes)
@@ -60,7 +61,8 @@ def personalize(
             spool.copy_into(view, shared[name])
     initial = best = Validation(0, learner.evaluate().loss)
     evaluated(initial)
-    parameters, step = spool.clone(learner.flat, folder), 0
+    parameters = spool.clone(learner.flat, folder)
+    step = 0
     interval = min(_INTERVAL_MAX, max(1, quota.sequences // (batch * _EVALUATIONS_PER_PASS)))
     for scale in _RATE_SCALES:
         learner.replace_parameters(parameters)
@@ -74,7 +76,9 @@ def personalize(
             evaluated(result)
             failures += 1
             if result.loss < best.loss:
-                best, parameters, failures = result, spool.clone(learner.flat, folder), 0
+                best = result
+                parameters = spool.clone(learner.flat, folder)
+                failures = 0
     return Personal(spool.SpooledTensors(views(parameters)), initial.loss, best)
 
 

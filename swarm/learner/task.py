@@ -230,12 +230,14 @@ class ClassificationTask:
 
     @torch.no_grad()
     def evaluate(self, module: nn.Module, split: Splitter | None = None) -> Evaluation:
-        test, device = self._split.test, device_of(module)
+        test = self._split.test
+        device = device_of(module)
         loss = right = 0.0
         module.eval()
         try:
             for part in _divided(Batch(test.x, test.y).parts(_EVALUATED_AT_ONCE), split):
-                logits, y = module(part.x.to(device)), part.y.to(device)
+                logits = module(part.x.to(device))
+                y = part.y.to(device)
                 loss += float(F.cross_entropy(logits, y, reduction="sum"))
                 right += float((logits.argmax(1) == y).sum())
         finally:

@@ -100,7 +100,8 @@ class Attention(nn.Module):
         v = self.value(x).view(B, T, self.heads, C // self.heads).transpose(1, 2)  # (B, H, T, D)
         mask = None
         if past:
-            k, v = torch.cat([past[0], k], dim=2), torch.cat([past[1], v], dim=2)
+            k = torch.cat([past[0], k], dim=2)
+            v = torch.cat([past[1], v], dim=2)
             mask = q.new_ones(T, k.size(2), dtype=torch.bool).tril(k.size(2) - T)
         if past is not None:
             past[:] = k, v

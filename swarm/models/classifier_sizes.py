@@ -16,7 +16,9 @@ def classifier_sizes(
     for after in model.channels if isinstance(model, ConvnetSpec) else ():
         parameters += (9 * channels + 1 + 2 * getattr(model, "norm", 0)) * after
         features += after * height * width
-        channels, height, width = after, -(-height // 2), -(-width // 2)
+        channels = after
+        height = -(-height // 2)
+        width = -(-width // 2)
     hidden = [model.width] * (model.layers - 1) if isinstance(model, MlpSpec) else []
     for before, after in pairwise([channels * height * width, *hidden, classes]):
         parameters += (before + 1) * after

@@ -33,11 +33,15 @@ class Convnet(nn.Module):
 
     def __init__(self, spec: ConvnetSpec, shape: SampleShape) -> None:
         super().__init__()
-        before, height, width = shape.channels, shape.height, shape.width
+        before = shape.channels
+        height = shape.height
+        width = shape.width
         blocks = []
         for after in spec.channels:
             blocks.append(Block(before, after, norm=spec.norm))
-            before, height, width = after, -(-height // 2), -(-width // 2)
+            before = after
+            height = -(-height // 2)
+            width = -(-width // 2)
         self.blocks = nn.ModuleList(blocks)
         self.output = nn.Linear(before * height * width, shape.classes)
 

@@ -50,7 +50,8 @@ class Announcements:
             while True:
                 await self._told.wait()
                 self._told = trio.Event()
-                announcement, self._unsaid = self._unsaid, None
+                announcement = self._unsaid
+                self._unsaid = None
                 if announcement is not None:
                     await self._host.publish(self._topic, encode_announcement(announcement))
 

@@ -249,9 +249,12 @@ class DirectTransfer:
                     await self._arrived.park()
                 return found
         wanted = FetchCall(
-            trainer=trainer, step=work.step, microbatch=work.microbatch, made=made,
+            trainer=trainer,
+            step=work.step,
+            microbatch=work.microbatch,
+            made=made,
             unless_pushed=pushed,
-        )  # fmt: skip
+        )
         service = PUSH_SERVICE if pushed else STAGE_SERVICE
         try:
             answer = await self._caller.call(

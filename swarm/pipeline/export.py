@@ -43,7 +43,8 @@ async def export_best(
     """Write the model with the lowest validation loss. Raises what `export_run` raises."""
     if (best := store.history.best) is None:
         raise FetchError("no model has been evaluated yet")
-    pipeline, about = pipeline_of(peer.run_spec), {"validation_loss": best.loss}
+    pipeline = pipeline_of(peer.run_spec)
+    about = {"validation_loss": best.loss}
     if best.step == pipeline.steps:
         return await export_run(peer, resources, path, options) | about
     parameters: dict[str, Tensor] = {}

@@ -34,7 +34,8 @@ def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
     device += footprint.buffer_bytes(model)
     host = int((1 + footprint.optimizer_vectors(run.optimizer)) * vector)  # and the reduced one
     host += footprint.copied_bytes(vector)
-    activations, tokens = footprint.Activations.of(model, cut), run.training.batch * model.context
+    activations = footprint.Activations.of(model, cut)
+    tokens = run.training.batch * model.context
     microbatch = tokens // pipeline_of(run).microbatches
     return Forecast(
         "a stage",

@@ -49,7 +49,8 @@ class Gathering:
 
     async def run(self) -> StoredModel:
         """Gather the model. Raises FetchError."""
-        ahead, problem = 0, ""
+        ahead = 0
+        problem = ""
         for _ in range(_TRIES):
             step = min(self._step + ahead, self._peer.settings.steps)
             try:
@@ -87,7 +88,8 @@ class Gathering:
         return loads
 
     async def _pin_stage(self, stage: int, step: int) -> _Load:
-        me, problem = self._peer.me, "it has no member"
+        me = self._peer.me
+        problem = "it has no member"
         donors = [m.peer for m in self._peer.ledger.view.replicas(stage) if m.peer != me]
         if (hosted := self._peer.state.complete) is not None and hosted.stage == stage:
             donors.insert(0, me)

@@ -25,7 +25,8 @@ _HEADER_BYTES: Final = 4096
 
 
 def _shapes_of(run: RunSpec) -> Shapes:
-    pipeline, activations = pipeline_of(run), input_spec(run, 1, 1)
+    pipeline = pipeline_of(run)
+    activations = input_spec(run, 1, 1)
     return Shapes(
         stages=pipeline.stages,
         vocabulary=vocabulary_of(pipeline.model),
@@ -49,7 +50,8 @@ class Generation:
         cache_bytes: int,
         folder: Path | None,
     ) -> None:
-        run, shapes = peer.run_spec, _shapes_of(peer.run_spec)
+        run = peer.run_spec
+        shapes = _shapes_of(peer.run_spec)
         self._peer = peer
         self.server = GenerationServer(
             pipeline_of(run).model,
@@ -85,13 +87,15 @@ class Generation:
             await self.client.run(task_status=task_status)
 
     def _hosting(self) -> Hosting | None:
-        hosted, ledger = self._peer.state.complete, self._peer.ledger
+        hosted = self._peer.state.complete
+        ledger = self._peer.ledger
         if hosted is None or ledger.record is None or ledger.member is None:
             return None
         return Hosting(hosted, hosted.stage, ledger.record.epoch, lambda peer: peer in ledger.view)
 
     def _swarm(self) -> Swarm | None:
-        ledger, settings = self._peer.ledger, self._peer.settings
+        ledger = self._peer.ledger
+        settings = self._peer.settings
         if ledger.record is None:
             return None
         return Swarm(

@@ -121,7 +121,8 @@ class GradientCheck:
         """Like `Reduction.reduce`. `hosted` is None while the stage loads; it then checks nothing."""
         if hosted is None or len(asked.group) == 1:
             return await self._reduction.reduce(asked, gradient)
-        view, microbatches = self._view(), pipeline_of(hosted.run).microbatches
+        view = self._view()
+        microbatches = pipeline_of(hosted.run).microbatches
         sketcher = Sketcher(self._rng.getrandbits(62))
         parts = part_slices(len(gradient), len(asked.group))
         received: dict[PeerID, Tensor] = {}
@@ -142,9 +143,15 @@ class GradientCheck:
         screening = self._screenings.setdefault(hosted.stage, Screening(self._rng))
         screening.begin(asked.step, own_norm, asked.counted.get(self.me, 0).bit_count())
         replay = Replay(
-            me=self.me, step=asked.step, view=view, hosted=hosted, shell=self._shell,
-            compute=self._compute, sketcher=sketcher, parts=parts,
-        )  # fmt: skip
+            me=self.me,
+            step=asked.step,
+            view=view,
+            hosted=hosted,
+            shell=self._shell,
+            compute=self._compute,
+            sketcher=sketcher,
+            parts=parts,
+        )
         rejection = await self._check(screening, sketches, observed, replay)
         self._previous = asked
         if rejection is None:
@@ -152,13 +159,16 @@ class GradientCheck:
         self.rejected += 1
         log.warning(
             "gradient rejected, the stage repeats the step: step=%d stage=%d peer=%s",
-            *(asked.step, hosted.stage, rejection.accused or "unknown"),
+            asked.step,
+            hosted.stage,
+            rejection.accused or "unknown",
         )
         return rejection
 
     def _is_retry(self, step: int, view: View) -> bool:
         """Return whether this member was fenced after reducing this step."""
-        before, member = self._previous, view.find(self.me)
+        before = self._previous
+        member = view.find(self.me)
         return bool(before and member and before.step == step and member.since >= before.index)
 
     async def _check(

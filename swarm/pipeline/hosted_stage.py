@@ -180,7 +180,8 @@ class HostedStage(HostedModule):
         """
 
         def take(start: int, weight: Tensor) -> None:
-            gradient, weight.grad = weight.grad, None
+            gradient = weight.grad
+            weight.grad = None
             assert gradient is not None
             visit(gradient.reshape(-1), start)
 

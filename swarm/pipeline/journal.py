@@ -67,7 +67,8 @@ def _last_span(path: Path) -> tuple[int, int]:
         with suppress(msgpack.OutOfData, ValueError):  # ValueError: not msgpack at all
             while True:
                 unpacker.skip()
-                begins, ends = ends, unpacker.tell()
+                begins = ends
+                ends = unpacker.tell()
     return begins, ends
 
 

@@ -13,7 +13,8 @@ from murmura.swarm.pipeline.shapes import as_sent, output_spec
 def load(run: RunSpec, nodes: int) -> StepLoad:
     """Return the load of one step on this many nodes, spread evenly over the stages."""
     pipeline = pipeline_of(run)
-    model, stages = pipeline.model, pipeline.stages
+    model = pipeline.model
+    stages = pipeline.stages
     size = DTYPE_BYTES[model.dtype]
     activations = (
         sum(spec.byte_count for spec in as_sent(run, output_spec(run, 0, 1))) if stages > 1 else 0

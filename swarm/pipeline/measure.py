@@ -44,7 +44,8 @@ def _step_s(hosted: HostedStage) -> float:
 
 def _microbatch(hosted: HostedStage) -> Callable[[], object]:
     """Return a function that runs one microbatch's forward and backward passes at a stage."""
-    run, stage = hosted.run, hosted.stage
+    run = hosted.run
+    stage = hosted.stage
     x = _random(input_spec(run, stage, 1).dtype, input_spec(run, stage, 1).shape)
     if hosted.is_last:
         targets = _random(target_spec(run, 1).dtype, target_spec(run, 1).shape)

@@ -65,7 +65,8 @@ class Merging:
         while self.ended is None:
             record = self._record()
             if record is not None:
-                now_s, majority = trio.current_time(), not self._ledger().lacks_majority
+                now_s = trio.current_time()
+                majority = not self._ledger().lacks_majority
                 self._do(self._core.tick(now_s, record, majority=majority), record)
             with trio.move_on_at(max(self._core.wake_at_s, trio.current_time() + _LOOK_S)):
                 await self._changed.wait()
@@ -73,7 +74,8 @@ class Merging:
 
     def told(self, peer: PeerID, theirs: Record) -> None:
         """Handle a peer's claim that it is in a history whose newest record is `theirs`."""
-        ledger, ours = self._ledger(), self._record()
+        ledger = self._ledger()
+        ours = self._record()
         if ours is None:
             return
         effects = self._core.told(
@@ -92,8 +94,11 @@ class Merging:
         log.warning(
             "the run has forked, and this node's history wins: term %s at step %d here, term %s at step %d there."
             " The other side's nodes rejoin as new peers",
-            shown(ours.epoch), ours.step, shown(theirs.epoch), theirs.step,
-        )  # fmt: skip
+            shown(ours.epoch),
+            ours.step,
+            shown(theirs.epoch),
+            theirs.step,
+        )
 
     def _record(self) -> Record | None:
         ledger = self._ledger()

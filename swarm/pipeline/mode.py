@@ -124,7 +124,8 @@ class PipelineMode:
         )
         self._step_s: float | None = None
         self._seconds_per_step: float | None = None
-        self._steps_timed, self._steps_s = 0, 0.0
+        self._steps_timed = 0
+        self._steps_s = 0.0
         self._journal_problem = ""
         self._unjournaled: Record | None = None
         """The newest record, if the disk has refused it."""
@@ -158,7 +159,8 @@ class PipelineMode:
     async def run(
         self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        context, node_options = self._context, self._context.options
+        context = self._context
+        node_options = self._context.options
         fresh = not self._begun or self._goes_back or self._given_up is not None
         restart = await self._from_disk() if fresh else None
         self._goes_back = False
@@ -196,7 +198,8 @@ class PipelineMode:
             ) as peer,
             trio.open_nursery() as nursery,
         ):
-            self._peer, self._resources = peer, resources
+            self._peer = peer
+            self._resources = resources
             peer.trainer.learn_links(context.is_relayed)
             self._begun = True
             self._note_membership()
@@ -225,7 +228,8 @@ class PipelineMode:
         if peer.merging.ended is not None:
             self._given_up = peer.merging.ended
             self._came_with = self._given_up.ours
-            self._last, self._complete = None, False
+            self._last = None
+            self._complete = False
             log.warning("%s", self._given_up)
 
     async def _go_back(self) -> None:
@@ -233,7 +237,8 @@ class PipelineMode:
 
         The current state is saved first: it is newer than the last checkpoint, and others may have saved the same step.
         """
-        peer, resources = self._peer, self._resources
+        peer = self._peer
+        resources = self._resources
         assert peer is not None
         assert resources is not None
         with trio.move_on_after(_BACK_REST_S):
@@ -364,7 +369,8 @@ class PipelineMode:
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the whole model, gathering stages from peers."""
-        peer, resources = self._peer, self._resources
+        peer = self._peer
+        resources = self._resources
         if peer is None or resources is None:
             raise ExportRefusedError("this node has not started training yet")
         form = ExportOptions.of(options)
@@ -445,7 +451,8 @@ class PipelineMode:
 
     async def _from_disk(self) -> RestartOptions | None:
         """Return what this node can resume from, or None if there is nothing or it must start from scratch."""
-        node_options, checkpoints = self._context.options, self._context.checkpoints
+        node_options = self._context.options
+        checkpoints = self._context.checkpoints
         if not node_options.host or node_options.begin_anew:
             return None
         # Verify checkpoints before offering them, because others will depend on them.
@@ -482,7 +489,8 @@ class PipelineMode:
         if start is None:
             return None
         folder = self._context.folder
-        caller, codec = resources.caller, resources.codec
+        caller = resources.caller
+        codec = resources.codec
         self._initial = InitialState(start, folder, caller, codec, parts=self._spec.stages)
         return self._initial
 
@@ -501,7 +509,8 @@ class PipelineMode:
 
     async def _prepare_data(self, peer: PipelinePeer, client: GenerationClient) -> None:
         """Read the data and start training. Without data, this node still hosts its stage."""
-        node_options, feed = self._context.options, self._context.feed
+        node_options = self._context.options
+        feed = self._context.feed
         if not node_options.train:
             return
         load = functools.partial(
@@ -566,7 +575,8 @@ class PipelineMode:
             now_s = trio.current_time()
             if self._step_s is not None:
                 seconds = now_s - self._step_s
-                self._steps_timed, self._steps_s = self._steps_timed + 1, self._steps_s + seconds
+                self._steps_timed += 1
+                self._steps_s += seconds
                 before = self._seconds_per_step
                 self._seconds_per_step = seconds if before is None else 0.8 * before + 0.2 * seconds
             self._step_s = now_s

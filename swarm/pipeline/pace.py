@@ -23,7 +23,8 @@ class Pace:
         """Record the duration of one batched call."""
         seen = self._seen.get(kind, 0)
         share = min(1.0, max(1 / _LAST, 1 / (1 + seen / microbatches)))
-        each, before = seconds / microbatches, self._seconds.get(kind, 0.0)
+        each = seconds / microbatches
+        before = self._seconds.get(kind, 0.0)
         self._seconds[kind] = before + share * (each - before)
         self._seen[kind] = min(seen + microbatches, 1 << 20)
 

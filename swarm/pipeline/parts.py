@@ -44,7 +44,8 @@ def stage_specs(hosted: HostedStage) -> dict[str, TensorSpec]:
 
 def parameter_specs(run: RunSpec, stage: int) -> dict[str, TensorSpec]:
     """Describe a stage's trained parameters without loading it. Raises DataError."""
-    model, cut = pipeline_of(run).model, stage_cut(run, stage)
+    model = pipeline_of(run).model
+    cut = stage_cut(run, stage)
     if isinstance(model, HuggingFaceSpec):
         from murmura.swarm.huggingface.opening import stage_outline
 

@@ -126,8 +126,15 @@ _MUTED_S: Final = 0.5
 _SAY_STEPS_S: Final = 10.0
 """Records that change no members are logged at most this often at INFO level, and otherwise at DEBUG level."""
 _TRAINER_EVENTS: Final = (
-    RecordLearned, LeaseReceived, CallAnswered, CallFailed, SettleAnswered, ClaimAnswered, TrainerTick, NodeLeaves,
-)  # fmt: skip
+    RecordLearned,
+    LeaseReceived,
+    CallAnswered,
+    CallFailed,
+    SettleAnswered,
+    ClaimAnswered,
+    TrainerTick,
+    NodeLeaves,
+)
 AnyEvent: TypeAlias = Event | TrainerEvent
 
 
@@ -239,11 +246,19 @@ class PipelinePeer:
         self._restart_options = restart
         if restart is not None:
             self.restarting = Restarting(
-                RunID(run.origin.digest), me, self._incarnation, self.settings, restart.found,
-                caller, restart.folder, random.Random(rng.getrandbits(64)),
-                new_epoch=restart.new_epoch, gives_way=restart.gives_way,
-                begin=self._begin_again, note=hooks.record_learned,
-            )  # fmt: skip
+                RunID(run.origin.digest),
+                me,
+                self._incarnation,
+                self.settings,
+                restart.found,
+                caller,
+                restart.folder,
+                random.Random(rng.getrandbits(64)),
+                new_epoch=restart.new_epoch,
+                gives_way=restart.gives_way,
+                begin=self._begin_again,
+                note=hooks.record_learned,
+            )
         self.merging = Merging(me, self.settings, caller, ledger=lambda: self.ledger)
         self.state = StageState(
             run,
@@ -314,9 +329,13 @@ class PipelinePeer:
             found_false=self._found_false,
         )
         self.check = GradientCheck(
-            me, self.reduction, self.shell, compute, random.Random(rng.getrandbits(64)),
+            me,
+            self.reduction,
+            self.shell,
+            compute,
+            random.Random(rng.getrandbits(64)),
             view=lambda: self.ledger.view,
-        )  # fmt: skip
+        )
         self._committing = Committing(
             self.reduction, self.state, compute, feed=self.feed, check=self.check
         )
@@ -364,7 +383,8 @@ class PipelinePeer:
     async def follow_data(self, prefetch: Prefetch) -> None:
         """Prepare the coming steps' data, and take no leases while that of the next one is missing."""
         while True:
-            record, moved_on = self.ledger.record, self._moved_on
+            record = self.ledger.record
+            moved_on = self._moved_on
             if record is not None and not prefetch.advance(record.step + 1):
                 self.trainer.paused = True
                 await prefetch.ready_soon(record.step + 1)
@@ -465,7 +485,8 @@ class PipelinePeer:
 
     def knows(self, peer: PeerID) -> bool:
         """Return whether records are to be expected from this peer."""
-        restarting, record = self.restarting, self.ledger.record
+        restarting = self.restarting
+        record = self.ledger.record
         if restarting is not None and restarting.core.listens_to(peer):
             return True
         looked_for = record is not None and any(peer in fork.absent for fork in record.forks)

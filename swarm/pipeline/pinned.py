@@ -111,7 +111,8 @@ class PinnedParameters:
             if (hosted := self._hosted()) is not None and pin.is_due(hosted):
                 await self._compute.run_own(self.capture, hosted)
             if pin.packed is not None and pin.snapshot is None:
-                size, hashed = len(pin.packed.data), pin.packed.hashed
+                size = len(pin.packed.data)
+                hashed = pin.packed.hashed
                 pin.snapshot = await run_sized(self._codec, size, hashed, pin.name, pin.step)
 
     def _find(self, name: str, step: int) -> _Pin | None:

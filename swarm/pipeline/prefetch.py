@@ -19,7 +19,8 @@ class Prefetch:
     """Steps count from 1. Every node prepares all microbatches, since it may train or check any."""
 
     def __init__(self, feed: Feed, run: RunSpec) -> None:
-        self._feed, self._batch = feed, run.training.batch
+        self._feed = feed
+        self._batch = run.training.batch
         self._end = run.training.steps * self._batch
         self._ahead = max(
             _AHEAD_STEPS * self._batch, _AHEAD_TOKENS // pipeline_of(run).model.context

@@ -46,7 +46,8 @@ class WorkInProgress:
           leased: The trainer holds a lease on it, in the current step.
         """
         if leased and call.step != self._step:
-            self._step, self._seen = call.step, set()
+            self._step = call.step
+            self._seen = set()
         is_new = leased and (call.microbatch, call.kind) not in self._seen
         if is_new:
             self._seen.add((call.microbatch, call.kind))
@@ -66,7 +67,8 @@ class WorkInProgress:
 
     def take_microbatches(self) -> int:
         """Return the leased microbatches that were worked on since the last call."""
-        finished, self._finished = self._finished, set()
+        finished = self._finished
+        self._finished = set()
         return mask_of(finished | self._leased.keys())
 
 
@@ -101,7 +103,8 @@ class ProgressService:
         return trio.current_time() < self._advanced_s + self._ledger().settings.lease_s / 2
 
     def _take(self, peer: PeerID, report: ProgressReport) -> None:
-        ledger, now_s = self._ledger(), trio.current_time()
+        ledger = self._ledger()
+        now_s = trio.current_time()
         is_relayed = peer == ledger.leader_peer != ledger.me
         if is_relayed or (report.working and peer in ledger.view):
             self._advanced_s = now_s
@@ -122,8 +125,10 @@ class ProgressService:
         while True:
             before = self._ledger().record
             await trio.sleep(period_s)
-            ledger, working = self._ledger(), self.work.take_microbatches()
-            record, leader = ledger.record, ledger.leader_peer
+            ledger = self._ledger()
+            working = self.work.take_microbatches()
+            record = ledger.record
+            leader = ledger.leader_peer
             if record is None or before is None or leader is None or record.step != before.step:
                 continue
             report = ProgressReport(

@@ -77,16 +77,23 @@ class Replay:
 
     async def _sketch(self, microbatch: int, route: int) -> Tensor:
         assert self.shell.dataset is not None
-        run, here = self.hosted.run, self.hosted.stage
+        run = self.hosted.run
+        here = self.hosted.stage
         batch = self.shell.dataset.training_batch(self.step - 1, microbatch)
         length = batch.spec.shape[1] if run.has_examples else 0
         last = pipeline_of(run).stages - 1
 
         async def ask(kind: Kind, stage: int, sent: EncodedTensor) -> EncodedTensor:
             call = WorkCall(
-                kind=kind, step=self.step, stage=stage, microbatch=microbatch,
-                count=False, generation=0, attempt=0, length=length,
-            )  # fmt: skip
+                kind=kind,
+                step=self.step,
+                stage=stage,
+                microbatch=microbatch,
+                count=False,
+                generation=0,
+                attempt=0,
+                length=length,
+            )
             replicas = self._replicas(stage)
             first = route % len(replicas)
             *preferred, fallback = replicas[first:] + replicas[:first]
@@ -105,7 +112,8 @@ class Replay:
         return await self.compute.run_own(self.hosted.retrying, differentiate)
 
     def _differentiate(self, sent: EncodedTensor, back: EncodedTensor, length: int) -> Tensor:
-        run, stage = self.hosted.run, self.hosted.stage
+        run = self.hosted.run
+        stage = self.hosted.stage
         unpack = Boundary(run, self.compute).unpack_untrusted
         x = unpack(sent, input_spec(run, stage, 1, length), "input")
         if self.hosted.is_last:

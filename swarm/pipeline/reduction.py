@@ -216,7 +216,8 @@ class Reduction:
         torch.div(total, self._microbatches, out=mean)
 
     async def _hash_and_norm(self, mean: Tensor) -> tuple[bytes, float]:
-        digest, squares = hashlib.sha256(), []
+        digest = hashlib.sha256()
+        squares = []
 
         def add(block: Tensor) -> None:
             digest.update(bytes_of(block))
@@ -233,14 +234,19 @@ class Reduction:
         """Get one chunk from one peer. Raises ReductionFailedError."""
         if (peer, summed) in exchange.whole:
             return exchange.whole[peer, summed][chunk]
-        asked, like = exchange.asked, exchange.gradient[exchange.parts[part]]
+        asked = exchange.asked
+        like = exchange.gradient[exchange.parts[part]]
         count = chunk.stop - chunk.start
         try:
             if count < like.numel():
                 call = ChunkCall(
-                    index=asked.index, ballot=asked.ballot, part=part, summed=summed,
-                    start=chunk.start, count=count,
-                )  # fmt: skip
+                    index=asked.index,
+                    ballot=asked.ballot,
+                    part=part,
+                    summed=summed,
+                    start=chunk.start,
+                    count=count,
+                )
                 try:
                     return await self._receive(peer, CHUNK_SERVICE, call, spec_of(like[chunk]))
                 except (PeerUnreachableError, StreamClosedError):

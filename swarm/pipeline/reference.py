@@ -81,7 +81,8 @@ def parameter_difference(found: Mapping[str, Tensor], reference: Mapping[str, Te
 
 
 def _relative_difference(found: Tensor, reference: Tensor) -> float:
-    found, reference = found.double(), reference.double()
+    found = found.double()
+    reference = reference.double()
     return float(torch.linalg.vector_norm(found - reference) / torch.linalg.vector_norm(reference))
 
 

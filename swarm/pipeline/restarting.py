@@ -136,9 +136,11 @@ def read_disk(
         newest=newest,
         before=tuple(member.peer for member in members.get(before, ())),
         others=former_members.peers,
-        claims=tuple(offers), vote=kept.vote, may_vote=not problem,
+        claims=tuple(offers),
+        vote=kept.vote,
+        may_vote=not problem,
         incarnation=kept.incarnation,
-    )  # fmt: skip
+    )
     return FromDisk(disk, by_root, steps, problem)
 
 
@@ -214,9 +216,15 @@ class Restarting:
         self._begin = begin
         self._note = note
         self.core = Restart(
-            me, incarnation, settings, found.disk, rng,
-            now_s=trio.current_time(), new_epoch=new_epoch, gives_way=gives_way,
-        )  # fmt: skip
+            me,
+            incarnation,
+            settings,
+            found.disk,
+            rng,
+            now_s=trio.current_time(),
+            new_epoch=new_epoch,
+            gives_way=gives_way,
+        )
         self._driver: Driver[Event] = Driver(
             handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s
         )

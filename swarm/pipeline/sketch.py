@@ -41,7 +41,8 @@ class Sketcher:
         total = torch.zeros(_DRAWS, _COLUMNS, dtype=torch.float64)
         while len(values):
             block, offset = divmod(start, _BLOCK)
-            piece, values = values[: _BLOCK - offset], values[_BLOCK - offset :]
+            piece = values[: _BLOCK - offset]
+            values = values[_BLOCK - offset :]
             start += len(piece)
             row, column = divmod(offset, _COLUMNS)
             rows = pad(piece.to("cpu", torch.float32), (column, -start % _COLUMNS))

@@ -119,7 +119,9 @@ class SpotChecker:
         """Return whether a microbatch is checked, so that its tensors must pass through this node. Others cannot predict this."""
         attempt = step, self._view()  # a repeated step is sampled again
         if attempt != self._attempt:
-            self._attempt, self._drawn, self._reported = attempt, {}, set()
+            self._attempt = attempt
+            self._drawn = {}
+            self._reported = set()
         if microbatch not in self._drawn:
             # With one member per stage, there is no replica to compare with.
             useful = self._leads() and len(self._view()) > self._stages
@@ -157,7 +159,10 @@ class SpotChecker:
         self._strikes[peer] += 1
         log.warning(
             "wrong result: peer=%s stage=%d step=%d kind=%s",
-            *(peer, ask.stage, ask.step, ask.kind),
+            peer,
+            ask.stage,
+            ask.step,
+            ask.kind,
         )
         if self._strikes[peer] >= _STRIKES:
             del self._strikes[peer]

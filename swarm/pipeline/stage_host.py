@@ -417,12 +417,16 @@ class StageHost(TallyHost):
                 result = await self._server.loss(
                     *inputs, step=version, count=counting, on_counted=on_counted
                 )
-                loss, grad_x = result.losses[0], result.grad_x
+                loss = result.losses[0]
+                grad_x = result.grad_x
             else:
                 grad_x = await self._server.backward(
-                    *inputs, step=version, count=counting, key=self._kept_as(peer, call),
+                    *inputs,
+                    step=version,
+                    count=counting,
+                    key=self._kept_as(peer, call),
                     on_counted=on_counted,
-                )  # fmt: skip
+                )
         except (BusyError, ClosedError, NonFiniteError, WrongStepError) as error:
             if counting and isinstance(error, NonFiniteError):
                 self.diverged = str(error)

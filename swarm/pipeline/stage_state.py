@@ -123,7 +123,8 @@ class _Loading:
 
     def learned(self, record: Record) -> None:
         """Tell the core the state's hash, if this record commits it, and which donors remain."""
-        now_s, admitted = trio.current_time(), self.admitted
+        now_s = trio.current_time()
+        admitted = self.admitted
         if record.commits_step and record.step == admitted.record.step + 1:
             self.feed(RootNamed(now_s, record.stages[admitted.stage].state_hash))
         self.feed(DonorsLeft(now_s, admitted.donors_in(record.view)))
@@ -215,7 +216,8 @@ class StageState:
         await self._compute.run_own(
             lambda: hosted.load({**hosted.state(), **tensors})
         )  # refuses other names, shapes and dtypes
-        self.stage, self._term = stage, term
+        self.stage = stage
+        self._term = term
         self.host = self._owner.open_host(hosted)
         self.host.committed_step = hosted.version
         self.host.loaded = True
@@ -379,7 +381,8 @@ class StageState:
 
     async def _build(self, stage: int) -> None:
         """Build the stage's module with the run's initial weights."""
-        had_stage, self.host = self.host is not None, None
+        had_stage = self.host is not None
+        self.host = None
         if isinstance(self._run_spec.model, HuggingFaceSpec):
             if had_stage:  # its modules refer to each other, and two stages may not fit
                 await self._compute.run_own(gc.collect)

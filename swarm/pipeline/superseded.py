@@ -42,7 +42,8 @@ class Superseded:
 
     def follow(self, record: Record, came_with: Record | None) -> None:
         """Take the run's newest record, and the newest one that was on disk."""
-        known, self._newest = self._newest, record
+        known = self._newest
+        self._newest = record
         if known is not None and known.epoch == record.epoch:
             return
         before = known or came_with

@@ -265,7 +265,8 @@ class TrainerShell:
         needed = self._needed_for(ask)
         call = _work_call(ask, ask.grant if lends else None, self._length(ask))
         message: WorkCall | DirectCall = call
-        leaves, push_to = False, None
+        leaves = False
+        push_to = None
         if self._is_direct:
             input_at, gradient_at = (held if isinstance(held, PeerID) else None for held in needed)
             leaves = self._may_leave(ask)
@@ -273,11 +274,14 @@ class TrainerShell:
                 push_to = ask.next_peer
             patience_s = _FETCH_SHARE * ask.deadline_s + self._transfer_s(ask.deadline_s)
             message = DirectCall(
-                work=call, leaves=leaves, input_at=input_at, gradient_at=gradient_at,
+                work=call,
+                leaves=leaves,
+                input_at=input_at,
+                gradient_at=gradient_at,
                 patience_s=min(patience_s, _FETCH_S_MAX),
                 push_to=push_to,
                 pushed=self._pushed.pop(ask.microbatch, None) == (ask.peer, ask.attempt),
-            )  # fmt: skip
+            )
         sent = [tensor for held in needed if isinstance(held, tuple) for tensor in held]
         answer = await self._work(
             ask.peer, message, tuple(sent), ask.deadline_s, patient=ask.patient
@@ -316,7 +320,8 @@ class TrainerShell:
     async def validation_loss(self, step: int, route: Sequence[PeerID]) -> float:
         """Evaluate the parameters after `step` on one member per stage. Raises Refusal and CALL_FAILURES."""
         assert self.dataset is not None
-        pipeline, total = pipeline_of(self.run), 0.0
+        pipeline = pipeline_of(self.run)
+        total = 0.0
         for index in range(pipeline.evaluation_microbatches):
             batch = self.dataset.held_out_batch(index)
             sent: EncodedTensor = (WireTensor(batch.spec, memoryview(batch.inputs)),)
@@ -325,10 +330,15 @@ class TrainerShell:
                 if last:
                     sent += (WireTensor(batch.spec, memoryview(batch.targets)),)
                 call = WorkCall(
-                    kind="evaluate" if last else "forward", step=step + 1, stage=stage,
-                    microbatch=pipeline.microbatches + index, count=False, generation=0, attempt=0,
+                    kind="evaluate" if last else "forward",
+                    step=step + 1,
+                    stage=stage,
+                    microbatch=pipeline.microbatches + index,
+                    count=False,
+                    generation=0,
+                    attempt=0,
                     length=batch.spec.shape[1] if self.run.has_examples else 0,
-                )  # fmt: skip
+                )
                 reply, sent = await self.compute(peer, call, sent)
             total += reply.loss or 0.0
         return total / pipeline.evaluation_microbatches

@@ -81,7 +81,8 @@ class Holding:
 
     async def sign(self, card: Card, data: bytes, *, is_decision: bool = False) -> None:
         """Make a card this member's newest. Raises NotReadyError and OSError."""
-        context, replication = self._context, self._loaded()
+        context = self._context
+        replication = self._loaded()
         version = replication.catalog.next_version(context.unix_s(), is_decision=is_decision)
         signed = replace(card, version=version).signed(context.run.run_id, context.signer)
         await replication.add(signed, data)

@@ -60,8 +60,10 @@ class RoutedMode:
     async def run(
         self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        context, form = self._context, None
-        self._problem, self._diverged = "", False
+        context = self._context
+        form = None
+        self._problem = ""
+        self._diverged = False
         try:
             form = await resources.compute.run_own(PayloadFormat, context.run)
         except DataError as error:
@@ -124,7 +126,8 @@ class RoutedMode:
     @property
     def _unpublished(self) -> Trained | None:
         """The trained expert, unless it is published or withdrawn."""
-        trained, own = self._trained, self._holding.own
+        trained = self._trained
+        own = self._holding.own
         if trained is None or own is None:
             return trained
         is_current = replace(own, version=0, signature=b"") == self._card_of(trained)
@@ -136,7 +139,8 @@ class RoutedMode:
 
     def unsaved(self) -> Mapping[str, str]:
         """See `swarm.mode.StoresResults`."""
-        replication, own = self._holding.replication, self._holding.own
+        replication = self._holding.replication
+        own = self._holding.own
         if replication is None or (replication.has_stored_own and not self._unpublished):
             return {}
         what = "your withdrawal" if own and own.is_withdrawal else "your expert"
@@ -156,7 +160,9 @@ class RoutedMode:
     # --- status ---
 
     def progress(self) -> Progress:
-        training, replication, own = self._training, self._holding.replication, self._holding.own
+        training = self._training
+        replication = self._holding.replication
+        own = self._holding.own
         trains = self._context.options.train and not self._problem
         problem = self._problem or training.divergence.problem
         warnings: tuple[str, ...] = ()

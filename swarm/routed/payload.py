@@ -48,5 +48,6 @@ class PayloadFormat:
     def unpack(self, name: str, card: Card, data: bytes) -> Expert:
         """Decode a file that has been checked."""
         values = torch.from_numpy(np.frombuffer(data, _FLOAT).astype(np.float32))
-        key, adapters = Key(values[: self._width], card.prompts), values[self._width :]
+        key = Key(values[: self._width], card.prompts)
+        adapters = values[self._width :]
         return Expert(name, self._layout.views(adapters), key, (str(card.author),), card.steps)

@@ -53,7 +53,9 @@ class Replication:
     def __init__(
         self, context: RunContext, resources: Resources, form: PayloadCheck | None
     ) -> None:
-        self._context, self._resources, self._form = context, resources, form
+        self._context = context
+        self._resources = resources
+        self._form = form
         self._store = ExpertStore(context.folder)
         self._fetcher = FileFetcher(resources.caller, resources.codec)
         self._presence = Presence(
@@ -106,7 +108,8 @@ class Replication:
         self.catalog = self._catalog_of(self._stored.cards, self._stored_aside)
         self.catalog.drop_excluded()
         await self._repair()
-        calls, downloads = trio.Semaphore(_CALLS_MAX), trio.Semaphore(_DOWNLOADS_MAX)
+        calls = trio.Semaphore(_CALLS_MAX)
+        downloads = trio.Semaphore(_DOWNLOADS_MAX)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._presence.run)
             nursery.start_soon(self._keep_repairing)
@@ -276,7 +279,8 @@ class Replication:
                     await self._store_cards()
 
     async def _store_cards(self, *offered: Card) -> None:
-        listing, aside = self.catalog.listing, self.catalog.aside
+        listing = self.catalog.listing
+        aside = self.catalog.aside
         held = {card.sha256 for card in listing.cards}
         for sha256 in {card.sha256 for card in (*self._stored.cards, *offered)} - held:
             self._context.files.withdraw(sha256)
@@ -285,7 +289,8 @@ class Replication:
         except OSError as error:
             self._list_problem = _problem_of(error)
             raise
-        self._stored, self._stored_aside = listing, aside
+        self._stored = listing
+        self._stored_aside = aside
         self._list_problem = ""
 
 

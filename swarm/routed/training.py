@@ -62,7 +62,8 @@ class Training:
     """The model is in memory only while `run` is active."""
 
     def __init__(self, context: RunContext) -> None:
-        self._context, self._run = context, context.run
+        self._context = context
+        self._run = context.run
         self._own = OwnModel.of(context, _PART)
         self._note = OwnNote()
         self._learner: Learner | None = None
@@ -81,7 +82,8 @@ class Training:
 
     async def run(self, resources: Resources, form: PayloadFormat) -> Trained:
         """Resume and finish the training. Raises DataError, DeviceError and DivergedError."""
-        run, compute = self._run, resources.compute
+        run = self._run
+        compute = resources.compute
         task = await self._context.checkpoints.with_room(self._read)
         assert isinstance(task.text, Corpus)
         build = partial(
@@ -122,7 +124,8 @@ class Training:
 
     async def _hold_if_unwritten(self, learner: Learner, resources: Resources) -> None:
         """Copy a final state that the disk has refused, so that the node can repeat the write."""
-        checkpoints, part = self._context.checkpoints, self._own.part(learner, self._note)
+        checkpoints = self._context.checkpoints
+        part = self._own.part(learner, self._note)
         written = [each.manifest.order for each in await checkpoints.scan()]
         facts = part.facts(part.version)
         if checkpoints.enabled and (facts.epoch, part.version) not in written:
@@ -132,7 +135,8 @@ class Training:
 
     def _key(self, learner: Learner, corpus: Corpus) -> Key:
         """On the compute thread, while the adapters still change nothing."""
-        run, module = self._run, cast("CausalLm", learner.hosted.module)
+        run = self._run
+        module = cast("CausalLm", learner.hosted.module)
         assert isinstance(run.model, HuggingFaceSpec)
         assert isinstance(run.data, OwnDataSpec)
         model = writer_of(module.eval(), Path(run.model.folder), chat=run.data.chat)
@@ -162,13 +166,16 @@ class Training:
             await checkpoints.offer(part, resources.compute, last=True)
 
     async def _train(self, learner: Learner, resources: Resources, initial_loss: float) -> None:
-        context, training, compute = self._context, self._run.training, resources.compute
+        context = self._context
+        training = self._run.training
+        compute = resources.compute
         store = context.checkpoints.best
         divergence = self.divergence = Divergence(halts=True)
         divergence.resume(background_of(self._run, store.history))
         divergence.starts_from(initial_loss)
         while True:
-            self.step, is_last = learner.trained, learner.trained >= training.steps
+            self.step = learner.trained
+            is_last = learner.trained >= training.steps
             if divergence.halted:
                 # The verdict is stored first, or a restart could publish the checkpoint.
                 store.set_diverged(self.step)
@@ -206,10 +213,12 @@ class Training:
     def _result(self, learner: Learner, key: Key, form: PayloadFormat) -> Trained:
         """On the compute thread. Takes the step with the lowest validation loss, if it is retained."""
         checkpoints = self._context.checkpoints
-        step, adapters = learner.trained, learner.layout.views(learner.flat)
+        step = learner.trained
+        adapters = learner.layout.views(learner.flat)
         if checkpoints.enabled and (best := checkpoints.best.history.best) and best.step < step:
             try:
-                step, adapters = best.step, dict(checkpoints.best.load(BestPart(WHOLE_MODEL, best)))
+                step = best.step
+                adapters = dict(checkpoints.best.load(BestPart(WHOLE_MODEL, best)))
             except CheckpointRefusedError as error:
                 log.warning("publishing the last step instead of the best: %s", error)
         data = form.pack(key, adapters)

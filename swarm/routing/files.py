@@ -66,15 +66,19 @@ def write_library(
     path.mkdir(exist_ok=True)
     entries = tuple(
         _Entry(
-            name=e.name, authors=e.authors, steps=e.steps,
-            prompts=e.key.prompts, key=tuple(e.key.mean.tolist()),
+            name=e.name,
+            authors=e.authors,
+            steps=e.steps,
+            prompts=e.key.prompts,
+            key=tuple(e.key.mean.tolist()),
         )
         for e in experts
-    )  # fmt: skip
+    )
     # The index comes first, so that an interrupted export is recognized as ours.
     with replacing(path / EXPERTS_INDEX) as file:
         write_all(file, json.dumps(encode(_Index(entries))).encode() + b"\n")
-    size, options = 0, ExportOptions(dtype=dtype)
+    size = 0
+    options = ExportOptions(dtype=dtype)
     for expert in (BASE, *experts):
         model = StoredModel(expert.steps, expert.adapters or zeros)
         size += write_export(path / expert.name, run, model, options)["bytes"]

@@ -118,7 +118,8 @@ class _Session:
     step = None
 
     def __init__(self, library: Library, choose: Callable[[Sequence[int]], Expert]) -> None:
-        self._library, self._choose = library, choose
+        self._library = library
+        self._choose = choose
         self._inner = CachedSession(library.model.module.network)
         self._expert: Expert | None = None
 

@@ -42,13 +42,16 @@ def merge_helpful(experts: Sequence[Expert], loss: Callable[[Expert], float]) ->
     As in SCooL (arXiv:2306.09595) and FED-PUB (arXiv:2206.10206), a member weights the others by
     their use to it. Returns the base model if no expert beats it.
     """
-    best, lowest = BASE, loss(BASE)
+    best = BASE
+    lowest = loss(BASE)
     losses = {expert: loss(expert) for expert in experts}
     for expert in sorted((e for e in experts if losses[e] < lowest), key=losses.__getitem__):
         if best is BASE:
-            best, lowest = expert, losses[expert]
+            best = expert
+            lowest = losses[expert]
             continue
         for candidate in [merge(best, expert, share) for share in _SHARES]:
             if (found := loss(candidate)) < lowest:
-                best, lowest = candidate, found
+                best = candidate
+                lowest = found
     return best

@@ -48,10 +48,12 @@ class Router:
         self, features: Tensor, experts: Sequence[Expert], loss: Callable[[Expert], float]
     ) -> Expert:
         """`loss` returns a candidate's loss on the text."""
-        best, lowest = BASE, loss(BASE) if experts else math.inf
+        best = BASE
+        lowest = loss(BASE) if experts else math.inf
         for expert, _ in self._ranked(features, experts)[:_CANDIDATES]:
             if (found := loss(expert)) < lowest:  # false for NaN
-                best, lowest = expert, found
+                best = expert
+                lowest = found
         return best
 
     def _ranked(self, features: Tensor, experts: Sequence[Expert]) -> list[tuple[Expert, float]]:

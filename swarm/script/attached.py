@@ -78,7 +78,8 @@ class AttachedLearner:
         tensors: LocalTensors | None = None,
         folder: Path | None = None,
     ) -> None:
-        self._tensors, self._named = tensors or LocalTensors(optimizer), list(named)
+        self._tensors = tensors or LocalTensors(optimizer)
+        self._named = list(named)
         self.layout = FlatLayout({name: tuple(p.shape) for name, p in named}, keeps_order=True)
         self.flat = spool.offloaded(self.layout.elements, dtype, folder)
         self.is_offloaded = folder is not None

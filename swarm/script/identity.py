@@ -138,7 +138,8 @@ def difference(run: ScriptModelSpec, ours: ScriptModelSpec) -> str:
     """Describe how our model differs from the run's; empty if it does not."""
     if run.sha256 == ours.sha256:
         return ""
-    theirs, own = unfolded(run.tensors or {}), unfolded(ours.tensors or {})
+    theirs = unfolded(run.tensors or {})
+    own = unfolded(ours.tensors or {})
     for name, shape in sorted(own.items(), key=lambda item: -len(item[1])):  # matrices first
         if name in theirs and theirs[name] != shape:
             return f"{name} has the shape {_text(theirs[name])} there, and {_text(shape)} here"

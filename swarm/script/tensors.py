@@ -62,7 +62,9 @@ class SharedTensors(LocalTensors):
         together: Callable[[str, int, Tensor | None], Tensor | None],
     ) -> None:
         super().__init__(optimizer)
-        self._group, self._together, self._sharded = group, together, fsdp_modules(model)
+        self._group = group
+        self._together = together
+        self._sharded = fsdp_modules(model)
         self.settle()
         self._tensors = [*model.parameters(), *model.buffers()]
         self._indices = {tensor: index for index, tensor in enumerate(self._tensors)}

@@ -135,7 +135,8 @@ class ScriptThread:
 
     def batch_done(self) -> None:
         """Tell the core that the script has trained a batch."""
-        job, self._waiting = self._waiting, None
+        job = self._waiting
+        self._waiting = None
         if job is not None:
             with _undisturbed():
                 job.done(outcome.capture(job.fn))

@@ -135,12 +135,17 @@ class BestStore:
             return
         with self._disk_lock:
             with self._lock:
-                history, pending = self.history, dict(self._pending)
+                history = self.history
+                pending = dict(self._pending)
             for part, parameters in pending.items():
                 # With a new epoch, a repeated step does not overwrite the previous best.
                 epoch = max((c.manifest.epoch + 1 for c in self._stored.values()), default=0)
                 checkpoint = write_checkpoint(
-                    *(self._folder / BEST, self._run, part.name, part.validation.step, parameters),
+                    self._folder / BEST,
+                    self._run,
+                    part.name,
+                    part.validation.step,
+                    parameters,
                     PartFacts(epoch=epoch, note=part.note),
                     now_unix_s=now_unix_s,
                 )

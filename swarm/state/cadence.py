@@ -53,7 +53,8 @@ class Cadence:
 
     def _interval(self) -> int | None:
         """Return the power of two, or None while the step rate is unknown."""
-        (first_s, first), (last_s, last) = self._seen[0], self._seen[-1]
+        first_s, first = self._seen[0]
+        last_s, last = self._seen[-1]
         if last - first < _PACE_MIN and last_s - first_s < _PACE_KNOWN_S:
             return None
         per_version_s = max((last_s - first_s) / (last - first), 1e-6)

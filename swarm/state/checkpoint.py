@@ -195,7 +195,8 @@ def _decoded(path: Path) -> CheckpointManifest:
 
 def verify(checkpoint: Checkpoint) -> None:
     """Check the whole file against its manifest, at about 1 s per GB. Raises CheckpointRefusedError."""
-    manifest, path = checkpoint.manifest, checkpoint.file
+    manifest = checkpoint.manifest
+    path = checkpoint.file
     digest = hashlib.sha256()
     try:
         if path.is_symlink():
@@ -264,7 +265,8 @@ def _at_doubling_ages(newest_first: list[Checkpoint]) -> list[Checkpoint]:
     newest: dict[str, int] = {}
     first: dict[tuple[int, int, str], Checkpoint] = {}
     for checkpoint in newest_first:
-        part, version = checkpoint.manifest.part, checkpoint.manifest.version
+        part = checkpoint.manifest.part
+        version = checkpoint.manifest.version
         last = newest.setdefault(part, version)
         for level in range(1, last.bit_length()):
             if (blocks_ago := (last >> level) - (version >> level)) in (0, 1):

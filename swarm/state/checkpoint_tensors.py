@@ -70,7 +70,9 @@ class Draft:
     def __init__(
         self, folder: Path, run: RunID, part: str, version: int, tensors: Mapping[str, Tensor]
     ) -> None:
-        self._run, self._part, self._version = str(run), part, version
+        self._run = str(run)
+        self._part = part
+        self._version = version
         self._specs = {name: spec_of(tensors[name]) for name in sorted(tensors)}
         self._path = folder / folder_name(part) / (secrets.token_hex(8) + PARTIAL_SUFFIX)
         self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -118,7 +120,8 @@ def _write_safetensors(
 ) -> tuple[int, str]:
     """Write the tensors in the order of their names; return the file's size and SHA-256."""
     blocks = (bytes_of(block) for name in sorted(tensors) for block in spool.blocks(tensors[name]))
-    digest, written = hashlib.sha256(), 0
+    digest = hashlib.sha256()
+    written = 0
     for data in itertools.chain([memoryview(header)], blocks):
         write_all(file, data)
         digest.update(data)

@@ -156,7 +156,8 @@ class ChunkFetch:
         """Fetch the plan's missing chunks into the target. Raises FetchError if no donor has them."""
         async with trio.open_nursery() as nursery:
             arrived = trio.Event()
-            before, stalled_at_s = 0, trio.current_time() + _STALLED_S
+            before = 0
+            stalled_at_s = trio.current_time() + _STALLED_S
             asked_s: dict[ChunkRequest, float] = {}
 
             async def ask(request: ChunkRequest) -> None:
@@ -173,7 +174,8 @@ class ChunkFetch:
                     await arrived.wait()
                 arrived = trio.Event()
                 if plan.bytes_done > before:
-                    before, stalled_at_s = plan.bytes_done, trio.current_time() + _STALLED_S
+                    before = plan.bytes_done
+                    stalled_at_s = trio.current_time() + _STALLED_S
                 elif trio.current_time() >= stalled_at_s:
                     # A request that has outlived its first deadline is receiving data.
                     if min(asked_s.values(), default=math.inf) > trio.current_time() - _CHUNK_S:
@@ -193,9 +195,12 @@ class ChunkFetch:
         call = StateCall(part=self._part, version=manifest.version, chunk=request.chunk)
         try:
             answer = await self._caller.call(
-                request.donor, self._service, encode(call),
-                deadline_s=_CHUNK_S, rate_min=CHUNK_BYTES_PER_S_MIN,
-            )  # fmt: skip
+                request.donor,
+                self._service,
+                encode(call),
+                deadline_s=_CHUNK_S,
+                rate_min=CHUNK_BYTES_PER_S_MIN,
+            )
             with self._caller.guard.blaming(request.donor):
                 reply = decode_untrusted(StateReply, answer.message)
                 data = _one_tensor_untrusted(answer)

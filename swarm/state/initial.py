@@ -195,7 +195,8 @@ class InitialState:
         asked = self.members()
         if not asked:
             return "and there is no other member to fetch it from"
-        silent, false = len(asked) - len(replies), len(self._false.intersection(asked))
+        silent = len(asked) - len(replies)
+        false = len(self._false.intersection(asked))
         told = [f"{silent} of them did not answer"] * bool(silent)
         told += [f"{false} of them sent invalid data"] * bool(false)
         but = f" ({', '.join(told)})" if told else ""
@@ -293,9 +294,14 @@ class InitialState:
     def _write(self, file: StartFile, tensors: Mapping[str, Tensor]) -> Checkpoint:
         """Recreate the original file from its tensors (serialization is deterministic). Runs in a thread."""
         return write_checkpoint(
-            self._folder / FETCHED, RunID.from_text(self._start.run), file.part, self._start.step, tensors,
-            PartFacts(epoch=file.epoch), now_unix_s=file.written_unix_s,
-        )  # fmt: skip
+            self._folder / FETCHED,
+            RunID.from_text(self._start.run),
+            file.part,
+            self._start.step,
+            tensors,
+            PartFacts(epoch=file.epoch),
+            now_unix_s=file.written_unix_s,
+        )
 
     def _faults_of(self, peer: PeerID) -> int:
         return self._caller.guard.faults().get(peer, 0)
@@ -334,11 +340,9 @@ class InitialState:
             else listed(self._files, here)
         )
         files = [
-            StartFile(
-                m.part, m.epoch, m.sha256, m.written_unix_s, tuple(m.tensors)
-            )
+            StartFile(m.part, m.epoch, m.sha256, m.written_unix_s, tuple(m.tensors))
             for m in (c.manifest for c in chosen.values())
-        ]  # fmt: skip
+        ]
         return Answer(encode(StartReply(tuple(files[:FILES_MAX]))))
 
     def _part(self, name: str) -> Part | None:
@@ -359,12 +363,14 @@ class InitialState:
 
 def _amended(start: StartSpec, folder: Path, specs: Mapping[str, TensorSpec]) -> dict[str, Tensor]:
     """Read a part's parameters from the file that an amendment names. Raises StartMisfitError."""
-    path, prefix = parameters_file(folder, start.sha256), f"{PARAMETERS}/"
+    path = parameters_file(folder, start.sha256)
+    prefix = f"{PARAMETERS}/"
     try:
         with path.open("rb") as raw:
             if hashlib.file_digest(raw, "sha256").hexdigest() != start.sha256:
                 raise StartMisfitError(f"{path} is damaged: delete it, and restart the node")
-        file, names = TensorReader(path), (name for name in specs if name.startswith(prefix))
+        file = TensorReader(path)
+        names = (name for name in specs if name.startswith(prefix))
         tensors = {name: file.read(name.removeprefix(prefix)) for name in names}
     except (OSError, SafetensorError) as error:
         raise StartMisfitError(f"the amendment's parameters cannot be read: {error}") from error
@@ -399,7 +405,8 @@ def check_atoms(specs: Mapping[str, TensorSpec], checkpoints: Iterable[Checkpoin
     """Check that the files have the tensors that a part needs. Raises StartMisfitError."""
     found = {t.name: t.spec for c in checkpoints for t in c.manifest.tensors}
     for name in sorted(specs):
-        spec, has = specs[name], found.get(name)
+        spec = specs[name]
+        has = found.get(name)
         if has is None:
             raise StartMisfitError(
                 f"the checkpoint has no {name!r}: the models or optimizers differ"

@@ -89,7 +89,8 @@ class Packed:
         return cls(tuple(NamedSpec(name, s.dtype, s.shape) for name, s in specs.items()), data)
 
     def hashed(self, part: str, version: int, chunk_bytes: int = CHUNK_BYTES) -> Snapshot:
-        data, hashes = self.data.numpy().data.toreadonly(), []
+        data = self.data.numpy().data.toreadonly()
+        hashes = []
         for start in range(0, len(data), chunk_bytes):
             hashes.append(hashlib.sha256(data[start : start + chunk_bytes]).digest())
             spool.release(self.data[start : start + chunk_bytes])
@@ -99,7 +100,9 @@ class Packed:
 
     def unpack_untrusted(self, what: str = "") -> dict[str, Tensor]:
         """Return views of the tensors. Raises RemoteProtocolError for a value that is not finite."""
-        tensors, start, whole = {}, 0, self.data.numpy().data
+        tensors = {}
+        start = 0
+        whole = self.data.numpy().data
         for named in self.tensors:
             end = start + named.spec.byte_count
             data = whole[start:end]

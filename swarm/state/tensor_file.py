@@ -23,9 +23,17 @@ from murmura.swarm.state.files import write_all
 from murmura.swarm.tensors.wire import bytes_of, spec_of
 
 _DTYPES: Final = {
-    "float32": "F32", "float16": "F16", "bfloat16": "BF16", "float64": "F64",
-    "int8": "I8", "int16": "I16", "int32": "I32", "int64": "I64", "uint8": "U8", "bool": "BOOL",
-}  # fmt: skip
+    "float32": "F32",
+    "float16": "F16",
+    "bfloat16": "BF16",
+    "float64": "F64",
+    "int8": "I8",
+    "int16": "I16",
+    "int32": "I32",
+    "int64": "I64",
+    "uint8": "U8",
+    "bool": "BOOL",
+}
 _NAMES: Final = {code: name for name, code in _DTYPES.items()}
 
 

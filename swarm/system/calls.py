@@ -62,9 +62,12 @@ def reserve(
 def peer_uid(sock: socket.socket | trio.socket.SocketType) -> int | None:
     """Return the user at the other end of a Unix socket; None if the kernel no longer knows."""
     if (option := getattr(socket, "SO_PEERCRED", None)) is not None:
-        level, layout = socket.SOL_SOCKET, _UCRED
+        level = socket.SOL_SOCKET
+        layout = _UCRED
     else:
-        level, option, layout = _SOL_LOCAL, _LOCAL_PEERCRED, _XUCRED
+        level = _SOL_LOCAL
+        option = _LOCAL_PEERCRED
+        layout = _XUCRED
     with suppress(OSError):
         return int(layout.unpack(sock.getsockopt(level, option, layout.size))[1])
     return None
@@ -109,7 +112,9 @@ def is_root() -> bool:
 def as_user(uid: int, gid: int, groups: Sequence[int]) -> Iterator[None]:
     """Take on a user's IDs. The saved ID stays root's, so the user cannot trace this process."""
     if sys.platform == "linux":
-        uids, gids, joined = os.getresuid(), os.getresgid(), os.getgroups()
+        uids = os.getresuid()
+        gids = os.getresgid()
+        joined = os.getgroups()
         os.setgroups(groups)
         os.setresgid(gid, gid, gid)
         os.setresuid(uid, uid, 0)

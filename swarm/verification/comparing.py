@@ -63,7 +63,8 @@ class Comparing:
 
     async def outcome(self, kept: Kept, check: Check) -> tuple[Outcome, int]:
         """Return whether a member's submission and sums are correct, and where they are not."""
-        inquiry, count = _Inquiry(kept, check), len(kept.owned)
+        inquiry = _Inquiry(kept, check)
+        count = len(kept.owned)
         # Sums come first: they need no recomputation, so their inputs are requested early.
         chunks = [*(count + chunk for chunk in kept.chunks_of(inquiry.member)), *range(count)]
         if check.chunk is not None:
@@ -90,7 +91,8 @@ class Comparing:
         return True
 
     async def _compare_steps(self, inquiry: _Inquiry, chunk: int) -> Outcome:
-        kept, peer = inquiry.kept, inquiry.member
+        kept = inquiry.kept
+        peer = inquiry.member
         true = await self._recomputed(inquiry, peer)
         if true is None:
             return "unknown"
@@ -126,7 +128,8 @@ class Comparing:
 
     async def _reconstruct(self, inquiry: _Inquiry, peer: PeerID, chunk: int) -> WireTensor | None:
         """Recompute a missing input. If it has the signed hash, keep it for the other judges."""
-        kept, true = inquiry.kept, await self._recomputed(inquiry, peer)
+        kept = inquiry.kept
+        true = await self._recomputed(inquiry, peer)
         if true is None or not await self._is_identical(kept, peer, chunk, true):
             return None
         found = await self._codec.run_own(lambda: to_wire(true[kept.owned[chunk][1]].clone()))
@@ -135,7 +138,8 @@ class Comparing:
 
     async def _find(self, inquiry: _Inquiry, peer: PeerID, chunk: int) -> WireTensor | None:
         """Fetch a submitted chunk from local storage, the accuser, its sender or its owner."""
-        kept, check = inquiry.kept, inquiry.check
+        kept = inquiry.kept
+        check = inquiry.check
         if (found := kept.submitted(peer, chunk)) is not None:
             return found
         wanted = ChunkWanted(check.place, kept.members.index(peer), chunk)

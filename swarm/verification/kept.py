@@ -110,7 +110,8 @@ class Kept:
         assert self.mean is not None
         found = self.mean[self.owned[chunk][1]]
         true = torch.empty_like(found)
-        total, counted = sum(self.weights), filter(None, self.weights)
+        total = sum(self.weights)
+        counted = filter(None, self.weights)
         clipped_mean(submitted, [weight / total for weight in counted], out=true)
         if torch.equal(true, found):
             return False

@@ -235,10 +235,19 @@ class Verifier:
         own = Committed(commitment, word.signature)
         said = [member.weight for member in exchange.members]
         kept = Kept(
-            self._signer.peer_id, members, owned, base, own, secret, table, vector,
-            said=said, weights=self.weights(exchange.members), steps_min=steps_min,
+            self._signer.peer_id,
+            members,
+            owned,
+            base,
+            own,
+            secret,
+            table,
+            vector,
+            said=said,
+            weights=self.weights(exchange.members),
+            steps_min=steps_min,
             last=self._is_last(exchange.version),
-        )  # fmt: skip
+        )
         kept.commit(self._signer.peer_id, own, table)
         return kept
 
@@ -254,9 +263,12 @@ class Verifier:
         """Exchange commitments with a member."""
         try:
             answer = await self._caller.call(
-                peer, VERIFICATION_SERVICE, encode_message(kept.own), (_wire(kept.table),),
+                peer,
+                VERIFICATION_SERVICE,
+                encode_message(kept.own),
+                (_wire(kept.table),),
                 deadline_s=deadline_s,
-            )  # fmt: skip
+            )
             with self._caller.guard.blaming(peer):
                 message = decode_message_untrusted(answer.message)
                 if not isinstance(message, Committed):
@@ -317,10 +329,8 @@ class Verifier:
     def take_sum(
         self, exchange: StartExchange | FetchMean, peer: PeerID, found: bytes, signature: bytes
     ) -> bool:
-        place, word = (
-            place_of(exchange.round_id, exchange.exchange),
-            SignedStatement(found, signature),
-        )
+        place = place_of(exchange.round_id, exchange.exchange)
+        word = SignedStatement(found, signature)
         if not is_signed(word, peer, self._run, sum_subject(place), self._verify):
             return False
         kept = self._kept.get(place)
@@ -348,11 +358,17 @@ class Verifier:
         joiners = frozenset(index for index, weight in enumerate(kept.weights) if not weight)
         self._driver.feed(
             MeanAgreed(
-                trio.current_time(), kept.members, committed, kept.secret,
-                judges=len(self._judges()), joiners=joiners, sums=tuple(kept.sums),
-                young=self._young(), last=kept.last,
+                trio.current_time(),
+                kept.members,
+                committed,
+                kept.secret,
+                judges=len(self._judges()),
+                joiners=joiners,
+                sums=tuple(kept.sums),
+                young=self._young(),
+                last=kept.last,
             )
-        )  # fmt: skip
+        )
 
     # --- request handlers ---
 

@@ -74,10 +74,8 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     activations = footprint.Activations.of(model, cut)
     if not trains:  # no layer's activations are kept
         activations = replace(activations, layers=0)
-    budget, tokens = (
-        None if run.security.verify else sys.maxsize,
-        run.training.batch * model.context,
-    )
+    budget = None if run.security.verify else sys.maxsize
+    tokens = run.training.batch * model.context
     microbatch = max(model.context, footprint.microbatch_tokens(model, budget, on_cpu=True))
     most = activations.size(min(microbatch, tokens), footprint.Savings())
     # Members of a verified run must compute alike, so none adapts its steps to its memory.

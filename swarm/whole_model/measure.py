@@ -59,7 +59,8 @@ def _samples_within(
 
     A full batch of a large model may take minutes.
     """
-    batches, devices = learner.batches, 1 + len(learner.workers.active if learner.workers else ())
+    batches = learner.batches
+    devices = 1 + len(learner.workers.active if learner.workers else ())
     samples = min(batch, devices)
     while samples < batch:
         learner.batches = _first(batches, samples)

@@ -178,9 +178,14 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     ) -> Learner:
         """On the compute thread. Raises DeviceError."""
         learner = open_learner(
-            self._run, task, batches, wanted,
-            seed=self._seed, spare_bytes=spare_bytes, speedups=speedups,
-        )  # fmt: skip
+            self._run,
+            task,
+            batches,
+            wanted,
+            seed=self._seed,
+            spare_bytes=spare_bytes,
+            speedups=speedups,
+        )
         if idle := idle_gpus(wanted, learner.hosted.device):
             self._advice = (f"idle GPUs: {', '.join(idle)}; `murmura run --device all` uses them",)
             log.warning("%s", *self._advice)
@@ -204,7 +209,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         else:
             learner = await self._new_learner(task, batches, resources)
             model = await self._open_model(learner, resources)
-        self._model, self._learner = model, learner
+        self._model = model
+        self._learner = learner
         return learner
 
     # --- running ---
@@ -258,7 +264,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     async def _regroup(self) -> None:
         """After an amendment, wait for members with their own data: the first one back would skew the model."""
-        run, context = self._run, self._context
+        run = self._run
+        context = self._context
         is_due = self._step == run.first_step
         if run.continues:
             is_first_start = self._stored_phase != self._phase or not run.shares_steps
@@ -305,7 +312,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     async def _open_task(self) -> Task:
         """Raises DataError."""
-        context, self._has_data = self._context, False
+        context = self._context
+        self._has_data = False
         if context.feed is not None:
             text = await context.feed.opened()
             task: Task = await trio.to_thread.run_sync(TextTask, self._run, text)
@@ -453,14 +461,20 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         return self._result(self._model)[0]
 
     async def _score_answers(self) -> Answers | None:
-        peer, model, learner = self._peer, self._model, self._learner
+        peer = self._peer
+        model = self._model
+        learner = self._learner
         if not (peer and model and learner) or not isinstance(self._task, TextTask):
             return None
         steps = self._run.training.steps - self._loaded_step
         training_s = whole_run_seconds(self._run, model.training_seconds, steps)
         answers: Answers | None = await peer.on_model(
-            *(score_answers, self._run, self._task.text, learner.hosted),
-            *(self._result(model)[1], training_s),
+            score_answers,
+            self._run,
+            self._task.text,
+            learner.hosted,
+            self._result(model)[1],
+            training_s,
         )
         return answers
 

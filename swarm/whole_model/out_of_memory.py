@@ -21,16 +21,15 @@ _SMALLER_RUN: Final = (
 def memory_problem(error: Exception, activity: str) -> str | None:
     """Log a lack of memory and return its text for the status. None for any other error."""
     if isinstance(error, torch.OutOfMemoryError):
-        where, advice = (
-            "GPU",
-            "Stop other programs that use it and restart, or use `murmura run --device cpu`",
-        )
+        where = "GPU"
+        advice = "Stop other programs that use it and restart, or use `murmura run --device cpu`"
     elif (
         isinstance(error, MemoryError)
         or (isinstance(error, OSError) and error.errno == errno.ENOMEM)
         or (isinstance(error, RuntimeError) and "DefaultCPUAllocator" in str(error))
     ):
-        where, advice = "machine", "Free some memory and restart"
+        where = "machine"
+        advice = "Free some memory and restart"
     else:
         return None
     problem = f"the {where} ran out of memory while {activity}. {advice}. {_SMALLER_RUN}"

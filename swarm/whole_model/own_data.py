@@ -22,7 +22,8 @@ _FACT_PASSES_MIN: Final = 15
 async def adopt_own_data(task: Task, context: RunContext) -> list[str]:
     """Drop losses that were measured on other data, and return the operator's report. Raises DataError."""
     assert isinstance(task, TextTask)
-    corpus, quota = task.text, task.quota
+    corpus = task.text
+    quota = task.quota
     assert isinstance(corpus, Corpus)
     assert quota is not None
     report = [

@@ -57,7 +57,8 @@ class OwnModel:
     @classmethod
     def of(cls, context: RunContext, part: str) -> OwnModel:
         """Create one for a mode in which each peer counts its own steps."""
-        steps, amended = context.run.training.steps, context.run.amendment is not None
+        steps = context.run.training.steps
+        amended = context.run.amendment is not None
         return cls(context.checkpoints, part, steps=steps, unix_s=context.unix_s, amended=amended)
 
     @property

@@ -43,7 +43,9 @@ def own_note(raw: bytes) -> OwnNote:
         return OwnNote()
     if not isinstance(note, dict):
         return OwnNote()
-    averages, base, phase = note.get("averages"), note.get("base"), note.get("phase")
+    averages = note.get("averages")
+    base = note.get("base")
+    phase = note.get("phase")
     return OwnNote(
         averages=averages if type(averages) is int and 0 <= averages <= _NUMBER_MAX else 0,
         base=base if isinstance(base, bytes) else b"",

@@ -85,7 +85,8 @@ class ScriptMode(WholeModelMode[ModelT, PeerT]):
         return dataclasses.replace(progress, warnings=(*progress.warnings, *self._monitor.warnings))
 
     def detail(self) -> dict[str, Any]:
-        learner, ranks = self._attached, self._attached.step_size.ranks
+        learner = self._attached
+        ranks = self._attached.step_size.ranks
         reward = {} if learner.reward is None else {"reward": learner.reward}
         return super().detail() | {"devices": ranks} | reward
 

@@ -139,11 +139,21 @@ class Swarm:
         shared: dict[str, Any] = {"run_key": None, "guard": guard, "rates": Rates()}
         limits: dict[str, Any] = {"limits": Limits(body_bytes_max=1 << 24)}
         context = RunContext(
-            run=RUN, signer=signer, verify=verify_signature, host=host, directory=None,  # type: ignore[arg-type]
-            options=NodeOptions(), founding=lambda: None, folder=self.folder, lifecycle=None,  # type: ignore[arg-type]
+            run=RUN,
+            signer=signer,
+            verify=verify_signature,
+            host=host,
+            directory=None,  # type: ignore[arg-type]
+            options=NodeOptions(),
+            founding=lambda: None,
+            folder=self.folder,
+            lifecycle=None,  # type: ignore[arg-type]
             checkpoints=None,  # type: ignore[arg-type]
-            refuses_work=lambda: None, rng=random.Random(seed), unix_s=lambda: 1e9, **shared,
-        )  # fmt: skip
+            refuses_work=lambda: None,
+            rng=random.Random(seed),
+            unix_s=lambda: 1e9,
+            **shared,
+        )
         async with open_resources(host, RUN.run_id, **shared, **limits) as resources:
             compute, batches = resources.compute, TASK.batches(0, salt=b"")
             learner = await compute.run_own(lambda: Learner(RUN, TASK, batches, seed=RUN.seed))
@@ -170,9 +180,13 @@ class Swarm:
 
             def averager(*arguments, committer, **_):
                 return kind.averager(
-                    *arguments, clips=True, committer=committer, spec=AVERAGING,
-                    rng=random.Random(seed), chunk_elements=500,
-                )  # fmt: skip
+                    *arguments,
+                    clips=True,
+                    committer=committer,
+                    spec=AVERAGING,
+                    rng=random.Random(seed),
+                    chunk_elements=500,
+                )
 
             defence = functools.partial(parts.defence, verifier=verifier)
 
@@ -181,14 +195,21 @@ class Swarm:
                 return await compute.run_own(do)
 
             peer = open_peer(
-                context, resources, replace(parts, defence=defence, averager=averager),
-                founds=seed == 0, kept=False, run_batch=step,
+                context,
+                resources,
+                replace(parts, defence=defence, averager=averager),
+                founds=seed == 0,
+                kept=False,
+                run_batch=step,
                 hooks=CollectiveHooks(
-                    trained=lambda trained: None, evaluated=lambda evaluation: None,
-                    averaged=trio.lowlevel.checkpoint, finished=trio.lowlevel.checkpoint,
-                    look=lambda: None, left=lambda: None,
+                    trained=lambda trained: None,
+                    evaluated=lambda evaluation: None,
+                    averaged=trio.lowlevel.checkpoint,
+                    finished=trio.lowlevel.checkpoint,
+                    look=lambda: None,
+                    left=lambda: None,
                 ),
-            )  # fmt: skip
+            )
             async with trio.open_nursery() as nursery:
                 await Endpoints(host, RUN.run_id, **shared, **limits).open(peer.wire())
                 await nursery.start(peer.run)

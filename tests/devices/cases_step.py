@@ -43,10 +43,16 @@ def test_a_step_waits_three_times_however_many_microbatches_it_has(card, tmp_pat
 @pytest.mark.parametrize("kind", ["llama", "qwen3", "gemma3_text"])
 def test_packed_examples_take_one_attention_call_per_layer(card, monkeypatch, kind, examples):
     config = transformers.CONFIG_MAPPING[kind](
-        vocab_size=20, hidden_size=16, intermediate_size=16, num_hidden_layers=LAYERS, head_dim=4,
-        num_attention_heads=4, num_key_value_heads=2, initializer_range=0.2,
+        vocab_size=20,
+        hidden_size=16,
+        intermediate_size=16,
+        num_hidden_layers=LAYERS,
+        head_dim=4,
+        num_attention_heads=4,
+        num_key_value_heads=2,
+        initializer_range=0.2,
         tie_word_embeddings=False,
-    )  # fmt: skip
+    )
     x = torch.tensor([(row + [-1] * 8)[:8] for row, _ in examples], dtype=torch.int32)
     y = torch.where(torch.arange(8) >= torch.tensor([[n] for _, n in examples]), x, -1)
     y[y < 0] = -100

@@ -54,9 +54,14 @@ def test_the_script_spends_its_budget_and_writes_adapters(tmp_path):
     (tmp_path / "text").write_text("".join(f"line {n}\n" for n in range(256)))
     script = [sys.executable, REPOSITORY / "examples/private.py", "text", "--model", "model"]
     done = subprocess.run(
-        [*script, "--listen", "/ip4/127.0.0.1/tcp/0"], cwd=tmp_path, env=environment(tmp_path),
-        capture_output=True, text=True, timeout=PATIENCE_S, check=False,
-    )  # fmt: skip
+        [*script, "--listen", "/ip4/127.0.0.1/tcp/0"],
+        cwd=tmp_path,
+        env=environment(tmp_path),
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE_S,
+        check=False,
+    )
     assert done.returncode == 0, done.stderr
     assert 7.9 <= float(re.search(r"epsilon ([\d.]+)", done.stdout)[1]) <= 8
     assert (tmp_path / "private-adapters/adapter_model.safetensors").exists()

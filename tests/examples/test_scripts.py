@@ -28,9 +28,14 @@ def voted(method, *, attacked):
     def trained(seed):
         torch.manual_seed(seed)
         return five_peers(
-            fedvote.network(), steps_of, rate=fedvote.RATE, rounds=fedvote.STEPS // 10,
-            attacked=attacked, method=method, local_steps=10,
-        )  # fmt: skip
+            fedvote.network(),
+            steps_of,
+            rate=fedvote.RATE,
+            rounds=fedvote.STEPS // 10,
+            attacked=attacked,
+            method=method,
+            local_steps=10,
+        )
 
     return statistics.mean(accuracy(trained(seed)) for seed in (1, 2, 3))
 
@@ -83,9 +88,11 @@ def test_the_scripts_learn_the_digits(name, peers, option, tmp_path):
         script = [sys.executable, "-u", REPOSITORY / f"examples/{name}.py", *arguments]
         return subprocess.Popen(
             [*script, "--listen", "/ip4/127.0.0.1/tcp/0"],
-            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
             env=environment(tmp_path) | {"OMP_NUM_THREADS": "1"},
-        )  # fmt: skip
+        )
 
     scripts = [start(option)]
     try:

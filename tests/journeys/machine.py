@@ -37,9 +37,16 @@ class Machine:
 
     def attempt(self, command):
         return subprocess.run(
-            f"exec {command}", shell=True, cwd=self.home, env=self.environment,
-            stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT_S, check=False,
-        )  # fmt: skip
+            f"exec {command}",
+            shell=True,
+            cwd=self.home,
+            env=self.environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_S,
+            check=False,
+        )
 
     def run(self, command):
         """Run a command that must succeed, and return its standard output."""
@@ -73,10 +80,15 @@ class Terminal:
         termios.tcsetwinsize(theirs, (24, 80))
         # A test run in the background of a shell inherits an ignored SIGINT.
         self._process = subprocess.Popen(
-            f"exec env --default-signal=INT {command}", shell=True,
-            cwd=machine.home, env=machine.environment,
-            stdin=theirs, stdout=theirs, stderr=theirs, start_new_session=True,
-        )  # fmt: skip
+            f"exec env --default-signal=INT {command}",
+            shell=True,
+            cwd=machine.home,
+            env=machine.environment,
+            stdin=theirs,
+            stdout=theirs,
+            stderr=theirs,
+            start_new_session=True,
+        )
         os.close(theirs)
         self._reader = threading.Thread(target=self._read, args=(ours,), daemon=True)
         self._reader.start()

@@ -111,12 +111,23 @@ async def _keepers(
                 at, disk = folder / str(index), Checkpoints(CONFIG, folder / str(index), RUN)
                 at.mkdir(exist_ok=True)
             context = RunContext(
-                run=cast("RunSpec", Identified()), signer=signer, verify=verify_signature,
-                host=node.host, directory=cast("Any", None), guard=node.guard, rates=UNLIMITED,
-                run_key=None, options=NodeOptions(), founding=lambda: None, folder=at,
-                lifecycle=cast("Any", None), refuses_work=lambda: None, rng=random.Random(index),
-                checkpoints=disk, unix_s=trio.current_time,
-            )  # fmt: skip
+                run=cast("RunSpec", Identified()),
+                signer=signer,
+                verify=verify_signature,
+                host=node.host,
+                directory=cast("Any", None),
+                guard=node.guard,
+                rates=UNLIMITED,
+                run_key=None,
+                options=NodeOptions(),
+                founding=lambda: None,
+                folder=at,
+                lifecycle=cast("Any", None),
+                refuses_work=lambda: None,
+                rng=random.Random(index),
+                checkpoints=disk,
+                unix_s=trio.current_time,
+            )
             keeper = ExpertPlacing(
                 context,
                 Resources(node.caller, node.compute, codec),

@@ -93,10 +93,16 @@ async def nodes(
             )
             failed: list[PeerID] = []
             peer = ExpertPeer(
-                me=signer.peer_id, run=RUN, directory=dht.directory(signer), caller=caller,
-                compute=compute, unix_s=trio.current_time, rate=lambda step: SGD.lr,
-                settings=settings, failed=failed.append,
-            )  # fmt: skip
+                me=signer.peer_id,
+                run=RUN,
+                directory=dht.directory(signer),
+                caller=caller,
+                compute=compute,
+                unix_s=trio.current_time,
+                rate=lambda step: SGD.lr,
+                settings=settings,
+                failed=failed.append,
+            )
             await nursery.start(caller.run)
             await nursery.start(peer.run)
             await endpoints.open(peer.wire())

@@ -154,9 +154,12 @@ def test_only_competing_rows_change_and_only_winners_get_a_backward_call() -> No
         async with nodes(3) as (_, made):
             await spread(list(made))
             layer = layer_of(
-                made[0], router="compete", compete_share=0.25, compete_challengers=2,
+                made[0],
+                router="compete",
+                compete_share=0.25,
+                compete_challengers=2,
                 generator=seeded(),
-            )  # fmt: skip
+            )
             x, modules = rows(), [expert_of(uid) for uid in UIDS]
             y = await in_thread(layer, x)
             await in_thread(y.sum().backward)

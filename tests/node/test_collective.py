@@ -124,9 +124,11 @@ def test_two_nodes_end_with_one_model_which_is_kept_and_prolonged(tmp_path: Path
     assert start.step == STEPS
     longer = tmp_path / "longer.toml"
     longer.write_text(
-        RUN.replace(f"steps = {STEPS}", f"steps = {STEPS + 10}").replace("fragments = 2", "fragments = 3")
+        RUN.replace(f"steps = {STEPS}", f"steps = {STEPS + 10}").replace(
+            "fragments = 2", "fragments = 3"
+        )
         + f'[start]\nrun = "{start.run}"\nstep = {start.step}\nsha256 = "{start.sha256}"\n'
-    )  # fmt: skip
+    )
 
     async def prolonged(world: World) -> None:
         found = [await until(service, finished) for service in await pair(world, longer)]

@@ -100,9 +100,14 @@ class Run:
 
         own = self.store("one")
         drafter = Drafter(
-            store=own, chain=own.newest(), daemon=None if stopped else paused, me=OWNER.peer_id,
-            members=frozenset(), say=print, standings=standings,
-        )  # fmt: skip
+            store=own,
+            chain=own.newest(),
+            daemon=None if stopped else paused,
+            me=OWNER.peer_id,
+            members=frozenset(),
+            say=print,
+            standings=standings,
+        )
         amendment = drafter.draft(Request(length=length and NewLength(length), **request))
         chain = drafter.chain.extended(Signed.of(amendment, OWNER), verify_signature)
         for store in map(self.store, ("one", *others)):

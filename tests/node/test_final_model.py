@@ -66,9 +66,14 @@ steps = {steps}
 def write_run(folder, mode, *, nodes=1, steps=STEPS, lr=1e-2):
     (folder / "text.txt").write_text(" ".join(map(str, range(2000))))
     text = (RUN + TABLES[mode]).format(
-        mode=mode, folder=folder, sha256=sha256_of_text(folder),
-        nodes=nodes, others=nodes - 1, steps=steps, lr=lr,
-    )  # fmt: skip
+        mode=mode,
+        folder=folder,
+        sha256=sha256_of_text(folder),
+        nodes=nodes,
+        others=nodes - 1,
+        steps=steps,
+        lr=lr,
+    )
     (folder / "run.toml").write_text(text)
 
 

@@ -67,9 +67,14 @@ class Machine:
     def run(self, *words, user=(), places=None):
         command = [*user, *MURMURA, *map(str, words), *(self.places if places is None else places)]
         return subprocess.run(
-            command, env=self.environ, cwd=self.home, capture_output=True, text=True,
-            timeout=PATIENCE_S, check=False,
-        )  # fmt: skip
+            command,
+            env=self.environ,
+            cwd=self.home,
+            capture_output=True,
+            text=True,
+            timeout=PATIENCE_S,
+            check=False,
+        )
 
     def ok(self, *words, **options):
         done = self.run(*words, **options)

@@ -33,10 +33,18 @@ def two_ranks(case, wrapper, folder):
                 folder,
                 rank,
             )
-            ranks.append(process := stack.enter_context(subprocess.Popen(
-                command, cwd=REPOSITORY, env=environment(folder), text=True,
-                stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-            )))  # fmt: skip
+            ranks.append(
+                process := stack.enter_context(
+                    subprocess.Popen(
+                        command,
+                        cwd=REPOSITORY,
+                        env=environment(folder),
+                        text=True,
+                        stdout=subprocess.PIPE,
+                        stderr=subprocess.STDOUT,
+                    )
+                )
+            )
             stack.callback(process.kill)
         yield ranks
 

@@ -117,8 +117,11 @@ def test_a_clock_a_little_ahead_is_forgiven() -> None:
     )
     open_record_untrusted(
         seal(ALICE, DIGEST, ahead),
-        digest=DIGEST, owner=ALICE.peer_id, now_s=NOW_S, verify=verify_signature,
-    )  # fmt: skip
+        digest=DIGEST,
+        owner=ALICE.peer_id,
+        now_s=NOW_S,
+        verify=verify_signature,
+    )
 
 
 def test_an_oversized_value_is_refused_before_its_signature_is_checked() -> None:

@@ -51,6 +51,11 @@ def test_what_members_cannot_recompute_is_refused_by_name(
 def test_other_modes_cannot_be_verified() -> None:
     with pytest.raises(SchemaError, match="gossip cannot be verified"):
         run_from_plain(
-            {"name": "g", "mode": "gossip", "data": {"kind": "digits"}, "model": {"kind": "mlp"},
-             "security": {"verify": True}}
-        )  # fmt: skip
+            {
+                "name": "g",
+                "mode": "gossip",
+                "data": {"kind": "digits"},
+                "model": {"kind": "mlp"},
+                "security": {"verify": True},
+            }
+        )

@@ -82,7 +82,9 @@ def _parser(arguments: Sequence[str] | None) -> tuple[argparse.ArgumentParser, S
         parser.add_argument(f"--{name}", type=int, help=text)
     parser.add_argument("--hours", type=float, default=1.0, help="of virtual time")
     parser.add_argument("--seed", type=int, default=0)
-    parser.add_argument("--curve", action="store_true", help="also run smaller ones, and draw what each costs")  # fmt: skip
+    parser.add_argument(
+        "--curve", action="store_true", help="also run smaller ones, and draw what each costs"
+    )
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     return parser, scale
 

@@ -439,8 +439,13 @@ def test_an_answer_is_received_where_the_caller_wants_it_or_not_at_all() -> None
             assert answer.tensors[0].data.obj is place.obj
             with pytest.raises(RemoteProtocolError):
                 await pair.caller.call(
-                    pair.there.peer_id, SERVICE, None, (tensor(b"longer"),), deadline_s=5.0, into=[place]
-                )  # fmt: skip
+                    pair.there.peer_id,
+                    SERVICE,
+                    None,
+                    (tensor(b"longer"),),
+                    deadline_s=5.0,
+                    into=[place],
+                )
 
     run(main)
 

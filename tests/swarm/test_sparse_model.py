@@ -48,9 +48,14 @@ async def joiner(
     source, folder, given = here.folder / "source", small_files(here.folder / name), GivenFiles()
     (folder / PARTIAL_LIST).write_bytes(list_of(files_in(source)))
     model = SparseModel(
-        folder, files_in(source), digest or weights_digest(source), given=given,
-        caller=here.fetcher._caller, codec=here.fetcher._codec, bytes_max=bytes_max,
-    )  # fmt: skip
+        folder,
+        files_in(source),
+        digest or weights_digest(source),
+        given=given,
+        caller=here.fetcher._caller,
+        codec=here.fetcher._codec,
+        bytes_max=bytes_max,
+    )
     await model.open(donors)
     await model.fetch_stage(CUTS[stage], donors, lambda done, total: None)
     tensor = f"model.layers.{stage}.weight"

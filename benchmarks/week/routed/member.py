@@ -44,7 +44,8 @@ class Member:
     """A state directory and a data file, and the node that runs on them now and then."""
 
     def __init__(self, world: World, number: int) -> None:
-        self.world, self.number = world, number
+        self.world = world
+        self.number = number
         self.signer = SeededSigner(1000 * world.setting.run.seed + number)
         self.me = self.signer.peer_id
         self.folder = world.folder / str(number)
@@ -88,7 +89,8 @@ class Member:
         shutil.copytree(self.backup, self.folder)
 
     async def start(self, *, paused: bool = False) -> None:
-        world, run = self.world, self.world.setting.run
+        world = self.world
+        run = self.world.setting.run
         self.checkpoints = Checkpoints(CONFIG, self.folder, run.run_id)
         self._directory = PartitionedDirectory(world, self.signer)
         self._compute: Any = _Compute(self)
@@ -136,7 +138,8 @@ class Member:
         await self._ended.wait()
 
     async def _live(self, context: RunContext, *, task_status: trio.TaskStatus[None]) -> None:
-        node, run = self.node, context.run.run_id
+        node = self.node
+        run = context.run.run_id
         shared: dict[str, Any] = {"guard": self.guard, "rates": context.rates, "run_key": None}
         caller = Caller(context.host, hello=Hello(run=run), limits=node.limits, **shared)
         endpoints = Endpoints(context.host, run, limits=node.limits, **shared)

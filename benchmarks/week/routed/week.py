@@ -32,7 +32,8 @@ def play(seed: int, files: Path) -> Findings:
 
 class Week:
     def __init__(self, world: World, rng: random.Random) -> None:
-        self._world, self._rng = world, rng
+        self._world = world
+        self._rng = rng
         self._members: list[Member] = []
         self._observer = Observer(self._members)
         self._apart: list[Member] = []
@@ -145,7 +146,8 @@ class Week:
 
     async def _decide(self) -> None:
         """An author withdraws its expert, or publishes it again."""
-        member, observer = self._rng.choice(self._members), self._observer
+        member = self._rng.choice(self._members)
+        observer = self._observer
         if not member.is_online:
             await member.start()
         if self._rng.random() < 0.5:
@@ -183,7 +185,8 @@ class Week:
 
     async def _amend(self) -> None:
         """Restrict the run to the members that the owner's node knows, or lift that."""
-        owner, link = self._members[0], self._world.network.link
+        owner = self._members[0]
+        link = self._world.network.link
         if self._access.allowlist is not None:
             self._observer.note("allowlists_lifted")
             self._access = Access()

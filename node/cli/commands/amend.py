@@ -172,7 +172,8 @@ def _store_of(paths: Paths) -> Store:
     run_id = last_run_of(paths)
     if run_id is None:
         raise ConfigError(f"there is no run in {paths.state_dir}", "`murmura run` starts one")
-    folder, run = paths.run_dir(run_id), read_run_file(paths.kept_run(run_id))
+    folder = paths.run_dir(run_id)
+    run = read_run_file(paths.kept_run(run_id))
     if not run.security.owner_key:
         raise ConfigError(
             f"the run {run.name} has no owner key, so it cannot be amended",

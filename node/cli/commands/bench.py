@@ -84,7 +84,8 @@ def command(
     effective = node.settings(
         run=run_file or None, data=data or None, threads=threads, device=device
     )
-    config, paths = effective.config, effective.paths
+    config = effective.config
+    paths = effective.paths
     paths.prepare()
     run = resolve(config, paths).spec
     if run is None:

@@ -223,10 +223,12 @@ def _list(run_file: str | None, paths: Paths, *, as_json: bool) -> None:
     from murmura.node.run.last_run import last_data_of, last_run_of
 
     if run_file is not None:
-        run, folder = read_run_file(file := Path(run_file).expanduser()), None
+        run = read_run_file(file := Path(run_file).expanduser())
+        folder = None
         place = beside(getattr(run.data, "pattern", ""), file.parent)
     elif found := stored_run(paths, last_run_of(paths)):
-        run, folder = found, paths.run_dir(found.run_id)
+        run = found
+        folder = paths.run_dir(found.run_id)
         place = "" if run.has_own_data else last_data_of(paths, run.run_id)
     else:
         raise NodeError("this node has not taken part in a run", "name a run file")

@@ -129,9 +129,14 @@ def _cells(row: Mapping[str, Any]) -> tuple[str, ...]:
     more = f" +{len(answering) - 1}" if len(answering) > 1 else ""
     age = row["age_seconds"]
     values = (
-        row["expert"], host + more, row["epoch"], row["rows"], row["steps"], row["staleness"],
+        row["expert"],
+        host + more,
+        row["epoch"],
+        row["rows"],
+        row["steps"],
+        row["staleness"],
         None if age is None else f"{age:.0f} s",
-    )  # fmt: skip
+    )
     return tuple(map(_cell, values))
 
 

@@ -403,7 +403,8 @@ def _corpus_at(
                 return None
         elif not shards:
             return None
-        subset, least = options.get("subset", ""), 0 if is_sized else LARGE_BYTES
+        subset = options.get("subset", "")
+        least = 0 if is_sized else LARGE_BYTES
         return find_corpus(place, subset, required=bool(shards), bytes_min=least)
     except DataError as error:
         raise ConfigError(str(error)) from error

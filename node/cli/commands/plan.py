@@ -136,9 +136,14 @@ def command(
     speed = _samples_per_second(tokens_per_second, sample_tokens) if tokens_per_second else None
     stated = Machine(memory or _UNLIMITED_BYTES, gpu_memory or 0) if memory or gpu_memory else None
     planned = plans(
-        run, config,
-        nodes=nodes, upload_bytes_s=upload, seconds=seconds, samples_per_second=speed, memory=stated,
-    )  # fmt: skip
+        run,
+        config,
+        nodes=nodes,
+        upload_bytes_s=upload,
+        seconds=seconds,
+        samples_per_second=speed,
+        memory=stated,
+    )
     if as_json:
         head = {"schema_version": 1, "run": run.name, "nodes": nodes}
         print_json(head | asdict(planned) | {"tokens_per_sample": sample_tokens})

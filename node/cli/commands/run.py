@@ -124,7 +124,8 @@ def _flags(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add one option for each setting."""
     for heading, settings in reversed(_SETTINGS.items()):
         for key, (metavar, text) in reversed(settings.items()):
-            kind, name = kind_of(key), flag_name(key)
+            kind = kind_of(key)
+            name = flag_name(key)
             function = click.option(
                 f"{name}/--no-{name[2:]}" if kind is bool else name,
                 key,

@@ -20,7 +20,8 @@ def batches(
     for index, each in enumerate(sizes):
         if index > begin and (index - begin >= count_max or size + each > bytes_max):
             yield range(begin, index)
-            begin, size = index, 0
+            begin = index
+            size = 0
         size += each
     if begin < len(sizes):
         yield range(begin, len(sizes))
@@ -35,7 +36,8 @@ def as_many_as_fit(
     """
     if sum(sizes) <= bytes_max:
         return items
-    chosen, left = [], bytes_max
+    chosen = []
+    left = bytes_max
     for index in rng.sample(range(len(items)), len(items)):
         if sizes[index] > left:
             break

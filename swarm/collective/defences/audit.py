@@ -28,12 +28,20 @@ class Audit(Defence):
         loop: VerifiedLoop,
         verifier: Callable[..., Verifier] = Verifier,
     ) -> None:
-        self._me, self._compute, self._loop = context.me, resources.compute, loop
+        self._me = context.me
+        self._compute = resources.compute
+        self._loop = loop
         self._found: tuple[PeerID, ...] = ()
-        run, spec = context.run, replica.spec
-        early, last = spec.early_share * spec.local_steps, run.training.steps
+        run = context.run
+        spec = replica.spec
+        early = spec.early_share * spec.local_steps
+        last = run.training.steps
         self.committer = verifier(
-            run.phase_id, context.signer, context.verify, resources.caller, resources.codec,
+            run.phase_id,
+            context.signer,
+            context.verify,
+            resources.caller,
+            resources.codec,
             signed=context.folder / "signed",
             validators=run.security.validators,
             steps_min=lambda version: 0.0 if version >= last else early,
@@ -45,7 +53,7 @@ class Audit(Defence):
             used=self.used,
             young=lambda: loop.worked.is_young(run.security.probation),
             is_last=lambda version: version >= last,
-        )  # fmt: skip
+        )
 
     def found(self, peers: tuple[PeerID, ...]) -> None:
         self._found = peers

@@ -69,9 +69,14 @@ class Examination:
         trust: Trust,
         track: Track | None,
     ) -> None:
-        self._me, self._fragment, self._update = me, fragment, update
-        self._scale, self._claim_of = scale, functools.cache(claim_of)
-        self._ignored, self._distrusted, self._track = trust.ignored, trust.distrusted, track
+        self._me = me
+        self._fragment = fragment
+        self._update = update
+        self._scale = scale
+        self._claim_of = functools.cache(claim_of)
+        self._ignored = trust.ignored
+        self._distrusted = trust.distrusted
+        self._track = track
         self._tracked, self._familiar = map(trust.known_for, (TRACKED_ROUNDS, FAMILIAR_ROUNDS))
         self._with_faults = {peer for peer, record in trust.records.items() if record.faults >= 1}
         self.faults: dict[PeerID, Fault] = {}
@@ -96,7 +101,8 @@ class Examination:
 
     def measure(self, averaged: Averaged) -> None:
         """Compare the updates and the shards of the mean with our own update."""
-        group, members = averaged.group, averaged.members
+        group = averaged.group
+        members = averaged.members
         sizes = [_size(averaged.vector, shard) for shard in averaged.shards]
         if self._track is None:  # the shards' tests are wide, so their owners' records count
             self._is_unusual = not self._with_faults.isdisjoint(group)
@@ -105,7 +111,8 @@ class Examination:
             work = self._work((*members, Member(self._me, 1.0, 0.0)))
             self._bound_shards(averaged, sizes, work, len(group))
             return
-        work, own = self._work(members), group.index(self._me)
+        work = self._work(members)
+        own = group.index(self._me)
         self._bound_shards(averaged, sizes, work, own)
         if averaged.inputs is not None:
             self._bound_updates(group, averaged.inputs, work, own)
@@ -132,7 +139,8 @@ class Examination:
 
     def attribute(self, averaged: Averaged, scorer: Scorer) -> dict[PeerID, Fault]:
         """Return further faults, by scoring each shard of the mean and each input to our own."""
-        group, inputs = averaged.group, averaged.inputs
+        group = averaged.group
+        inputs = averaged.inputs
         others = [i for i, peer in enumerate(group) if peer != self._me] if inputs else []
         others = [i for i in others if group[i] not in self._distrusted]
         updates = [_chunks(averaged.vector, span) for span in averaged.shards]
@@ -187,9 +195,9 @@ class Examination:
                 ours = self._update[span]
                 track.sketcher.add(span.start, (values, ours), pair)
                 spool.release(ours)
-        group, likeness = (
-            averaged.group,
-            min(work[own] / max(work), statistics.median_high(filter(None, work)) / work[own]),
+        group = averaged.group
+        likeness = min(
+            work[own] / max(work), statistics.median_high(filter(None, work)) / work[own]
         )
         now = scores.shard_scores(compare(pairs), likeness, track.noise.deviation)
         summed = track.shards.add(self._tracked_of(group), pairs)
@@ -218,7 +226,8 @@ class Examination:
     def _compare_updates(
         self, members: Sequence[Member], inputs: Inputs, track: Track, own: int
     ) -> None:
-        group, claims = [member.peer for member in members], list(map(self._claim_of, members))
+        group = [member.peer for member in members]
+        claims = list(map(self._claim_of, members))
         work = [claim.work for claim in claims]
         factors = torch.tensor(
             [[1 / c.allowance(claims[own]), 1.0] if c.work else [0.0, 0.0] for c in claims]

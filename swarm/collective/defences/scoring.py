@@ -40,7 +40,9 @@ class Scorer:
     def __init__(
         self, outer: OuterMethod, evaluator: Evaluator, margin: Margin, rng: random.Random
     ) -> None:
-        self._outer, self._evaluator, self._margin = outer, evaluator, margin
+        self._outer = outer
+        self._evaluator = evaluator
+        self._margin = margin
         self._next_batch = rng.randrange(_BATCHES_MAX)
         self._probe: Batch | None = None
         self._probe_rounds = 0
@@ -56,7 +58,8 @@ class Scorer:
 
         Training may continue meanwhile. They take 4 bytes each, and their memory is kept.
         """
-        parameters, self._prepared = self._outer.parameters, None
+        parameters = self._outer.parameters
+        self._prepared = None
         if self._buffer is None:
             self._buffer = spool.empty_like(parameters)
         for span in spool.spans(len(parameters)):
@@ -68,7 +71,8 @@ class Scorer:
         """Test a mean on a few rows. A failure may be noise, which `test` decides."""
         if self._probe is None or self._probe_rounds >= _PROBE_ROUNDS:
             batch = self._new_batch()
-            self._probe, self._probe_rounds = replace(batch, x=batch.x[:rows], y=batch.y[:rows]), 0
+            self._probe = replace(batch, x=batch.x[:rows], y=batch.y[:rows])
+            self._probe_rounds = 0
             self._probe_loss = self._loss(self._outer.parameters, self._probe)
         self._probe_rounds += 1
         loss = self._loss(self._stepped(fragment, mean), self._probe)
@@ -152,7 +156,8 @@ class Scorer:
     @torch.no_grad()
     def _moved(self, fragment: int, chunks: Iterable[tuple[slice, Tensor]]) -> Tensor:
         """Return the outer parameters minus an update. Between steps, this takes the gradient's memory."""
-        fragments, moved = self._outer.fragments, spool.clone(self._outer.parameters, None)
+        fragments = self._outer.fragments
+        moved = spool.clone(self._outer.parameters, None)
         for span, values in chunks:
             fragments.scatter(
                 fragments.read(moved, fragment, span).sub_(values), fragment, moved, span

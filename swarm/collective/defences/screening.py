@@ -87,14 +87,17 @@ class Screening(Defence):
     """The defence of a run that is not verified."""
 
     def __init__(self, context: RunContext, resources: Resources, replica: Replica) -> None:
-        self._me, self._resources, self._replica = context.me, resources, replica
+        self._me = context.me
+        self._resources = resources
+        self._replica = replica
         self._batch = context.run.training.batch
         self._same_data = isinstance(context.run.data, SharedTextSpec)
         self._rng = rng = random.Random(context.rng.getrandbits(64))
         self._scorer: Scorer | None = None
         if evaluator := replica.learner.evaluator:
             margin = SAME_DATA if self._same_data else OTHER_DATA
-            self._scorer, self.computes_loss = Scorer(replica.outer, evaluator, margin, rng), True
+            self._scorer = Scorer(replica.outer, evaluator, margin, rng)
+            self.computes_loss = True
         self._lead: LeadSample | None = None
         if context.feed is not None and isinstance(replica.learner, Learner):
             assert isinstance(replica.learner.task, TextTask)
@@ -115,7 +118,9 @@ class Screening(Defence):
     def open(
         self, averager: Averager, start: Callable[..., None], changed: Callable[[], None]
     ) -> None:
-        self._averager, self._start, self._changed = averager, start, changed
+        self._averager = averager
+        self._start = start
+        self._changed = changed
 
     def wire(self) -> dict[str, Endpoint]:
         return {VOTES_SERVICE: Endpoint(self.answer, lambda _: SHORT)}
@@ -133,17 +138,25 @@ class Screening(Defence):
     async def guard(self, own: Submission, average: Callable[[], Awaitable[Averaged]]) -> Averaged:
         if self._replica.traits.gathers:  # no dense mean to test; normalization bounds slopes
             return await average()
-        wanted, update = own.round, own.update
-        began_s, ballot = trio.current_time(), self._open_ballot(wanted)
-        codec, compute = self._resources.codec, self._resources.compute
+        wanted = own.round
+        update = own.update
+        began_s = trio.current_time()
+        ballot = self._open_ballot(wanted)
+        codec = self._resources.codec
+        compute = self._resources.compute
         try:
             scale = await codec.run_own(
                 self._scale, wanted.fragment, update if own.samples else None
             )
             exam = Examination(
-                self._me, wanted.fragment, update, scale,
-                claim_of=own.claim_of, trust=self.trust, track=self._tracks.get(wanted.fragment),
-            )  # fmt: skip
+                self._me,
+                wanted.fragment,
+                update,
+                scale,
+                claim_of=own.claim_of,
+                trust=self.trust,
+                track=self._tracks.get(wanted.fragment),
+            )
             with self._averager.bounding(f"{OUTER}/{wanted.fragment}", exam.inputs):
                 averaged = await average()
             ballot.is_testing = not self._prepares_tests  # if it is slow, training continues
@@ -196,7 +209,8 @@ class Screening(Defence):
         """A state that only its donor has is tested."""
         if wanted.witnesses:
             return True
-        fragment, scorer = wanted.fragment, self._scorer
+        fragment = wanted.fragment
+        scorer = self._scorer
         is_bad = await self._resources.codec.run_own(self._is_oversized, fragment, state)
         if not is_bad and scorer and self._same_data:
             is_bad = await self._is_worse(scorer, fragment, state["parameters"], history)
@@ -252,7 +266,8 @@ class Screening(Defence):
         Args:
           plan: that of the further one.
         """
-        compute, own_version = self._resources.compute, self._replica.version
+        compute = self._resources.compute
+        own_version = self._replica.version
 
         def is_shown(ours: float, theirs: float) -> bool:
             if contest == "behind":
@@ -305,7 +320,8 @@ class Screening(Defence):
     async def _decide(
         self, ballot: _Ballot, exam: Examination, averaged: Averaged, round_s: float
     ) -> bool:
-        trust, accepts = self.trust, not exam.objection
+        trust = self.trust
+        accepts = not exam.objection
         others = [peer for peer in averaged.group if peer != self._me]
         is_ours = self._me in exam.faults  # then our update is no measure of the others'
         trust.tested(others, {} if is_ours else exam.faults)
@@ -340,7 +356,8 @@ class Screening(Defence):
                         nursery.start_soon(self._ask, ballot, tally, voter, round_s)
 
     async def _ask(self, ballot: _Ballot, tally: Tally, voter: PeerID, round_s: float) -> None:
-        caller, vote = self._resources.caller, Vote()
+        caller = self._resources.caller
+        vote = Vote()
         with suppress(*CALL_FAILURES):  # earlier releases do not have the service
             answer = await caller.call(
                 voter, VOTES_SERVICE, encode(ballot.round), deadline_s=_VOTE_S + _PATIENCE * round_s
@@ -357,7 +374,8 @@ class Screening(Defence):
             ballot.news.set()
 
     def _update_suspended(self) -> None:
-        before, self.suspended = self.suspended, self.trust.suspended
+        before = self.suspended
+        self.suspended = self.trust.suspended
         for peer in sorted(self.suspended - before):
             log.warning(
                 "member suspended: peer=%s reason=%s", peer, self.trust.records[peer].reason

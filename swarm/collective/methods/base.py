@@ -139,7 +139,8 @@ class OuterMethod(ABC):
 
         Without `out`, a large result is spooled in `folder`, if given. Raises NonFiniteError.
         """
-        size, dtype = self.fragments.size(fragment), self.parameters.dtype
+        size = self.fragments.size(fragment)
+        dtype = self.parameters.dtype
         gradient = spool.empty(size, dtype, folder) if out is None else out
         for span, own in self._local_blocks(local, fragment):
             spool.release(self._outer_gradient(own, fragment, span, gradient[span]))
@@ -208,7 +209,8 @@ class OuterMethod(ABC):
         Raises:
           NonFiniteError: the result is not finite, and nothing has changed.
         """
-        read, vectors = self.fragments.read, self.vectors()
+        read = self.fragments.read
+        vectors = self.vectors()
 
         def adopted(span: slice) -> Sequence[Tensor]:
             moved = state["parameters"][span] - read(self.parameters, fragment, span)

@@ -43,7 +43,9 @@ class Outer(OuterMethod):
     ) -> None:
         """The last round takes the plain mean, because no later one could correct an overshoot."""
         rates = rates or OuterRates(self._spec.outer_rate, self._spec.outer_momentum)
-        read, rate, decay = self.fragments.read, 1.0 if last else rates.rate, rates.momentum
+        read = self.fragments.read
+        rate = 1.0 if last else rates.rate
+        decay = rates.momentum
 
         def stepped(span: slice, *, in_place: bool = False) -> tuple[Tensor, Tensor]:
             momentum = ahead = block = mean[span]
@@ -70,7 +72,8 @@ class Outer(OuterMethod):
 
     def _stays_finite(self, fragment: int, mean: Vector, rate: float, decay: float) -> bool:
         """Tell whether bounds on the inputs rule out an overflow, which saves a trial step."""
-        spans, read = self.fragments.spans(fragment), self.fragments.read
+        spans = self.fragments.spans(fragment)
+        read = self.fragments.read
         if len(spans) == 1:
             return False  # a single block is computed only once anyway
         bound = _bound(mean[span] for span in spans) if isinstance(mean, Tensor) else mean.bound()

@@ -86,7 +86,8 @@ class DistributedLion(OuterMethod):
     def settle(self, fragment: int, proposal: Tensor) -> None:
         means = self._means.pop(fragment, proposal)  # unknown if we missed the end of the round
         for span in self.fragments.spans(fragment):
-            gradient, mean = self._gradients[fragment][span], means[span]
+            gradient = self._gradients[fragment][span]
+            mean = means[span]
             wanted = self.fragments.read(self.momentum, fragment, span) + gradient
             # Without a limit, a peer would later undo all that the others have learned.
             limit = torch.maximum(wanted.abs(), mean.abs())

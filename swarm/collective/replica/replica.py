@@ -157,7 +157,8 @@ class Replica:
         """
         outer = self.outer
         gradient, proposal = self._proposed.pop(fragment, (None, None))
-        local, since = self.learner.flat, None
+        local = self.learner.flat
+        since = None
         if overlapped and self.spec.recipe and gradient is not None:
             # Steps during the round count in the next one (CO2, arXiv:2401.16265).
             is_free = self.traits.streams and mean is not gradient
@@ -243,10 +244,12 @@ class Replica:
             return None
         if self._own_is_best:
             evaluation = evaluator.evaluate(writes=True)
-            step, parameters = max(self.step, self.learner.trained), self.learner.flat
+            step = max(self.step, self.learner.trained)
+            parameters = self.learner.flat
         else:
             evaluation = evaluator.evaluate_on(self.outer.parameters, writes=True)
-            step, parameters = self.version, self.outer.parameters
+            step = self.version
+            parameters = self.outer.parameters
         if evaluation.has_loss:
             retain(step, evaluation.loss, parameters)
         return evaluation
@@ -352,9 +355,7 @@ class Replica:
                 history.version, history.hashes, trained=self.trained[index], plan=history.plan
             )
             if index in self.maybe_submitted:
-                fragment.submitted, fragment.may_count = (
-                    fragment.trained,
-                    self.maybe_submitted[index][0],
-                )
+                fragment.submitted = fragment.trained
+                fragment.may_count = self.maybe_submitted[index][0]
             found.append(fragment)
         return found

@@ -32,7 +32,9 @@ class SlopeLoop(InnerLoop):
     keeps_progress = False
 
     def __init__(self, learner: Learner, run: RunSpec, me: PeerID) -> None:
-        self._learner, self._run, self._name = learner, run, member_name(me)
+        self._learner = learner
+        self._run = run
+        self._name = member_name(me)
         self._directions = run.settings(CollectiveSpec).local_steps
         self._slopes: list[float] = []
         """The slopes at the current outer state. After a missed round, the directions repeat."""
@@ -43,10 +45,8 @@ class SlopeLoop(InnerLoop):
         learner.trained = step + 1
         if batch is None:
             return TrainedBatch(0.0, finite=True, samples=0)
-        seed, direction = (
-            seed_of(base.lineage_hash, self._name),
-            len(self._slopes) % self._directions,
-        )
+        seed = seed_of(base.lineage_hash, self._name)
+        direction = len(self._slopes) % self._directions
         plus, minus = (
             learner.perturbed_loss(base.parameters, Perturbation.along(seed, direction, by), batch)
             for by in (EPSILON, -EPSILON)

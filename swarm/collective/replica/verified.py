@@ -71,7 +71,9 @@ class VerifiedLoop(InnerLoop):
     keeps_progress = False
 
     def __init__(self, learner: Learner, run: RunSpec, task: Task, me: PeerID) -> None:
-        self._run, self._task, self._me = run, task, me
+        self._run = run
+        self._task = task
+        self._me = me
         self.steps_max = ROUNDS_MAX * run.settings(CollectiveSpec).local_steps
         self.own = LocalSteps(run, task, learner)
         self._bases: dict[bytes, Base] = {}
@@ -109,7 +111,8 @@ class VerifiedLoop(InnerLoop):
         if base is None:
             return None
         if self._replayed is None:
-            task, run = self._task, self._run
+            task = self._task
+            run = self._run
             learner = Learner(run, task, task.batches(0, salt=b""), seed=run.seed)
             self._replayed = LocalSteps(run, task, learner)
         self._replayed.begin(base, peer)

@@ -44,7 +44,9 @@ class Workload(ABC):
     def __init__(
         self, context: RunContext, replica: Replica, averager: Averager, options: Mapping[str, Any]
     ) -> None:
-        self._run, self._replica, self._averager = context.run, replica, averager
+        self._run = context.run
+        self._replica = replica
+        self._averager = averager
         self._evaluated_at = replica.step
         self.core = self._new_core(context.me, options)
 
@@ -85,7 +87,8 @@ class Workload(ABC):
 
     def is_evaluation_due(self) -> bool:
         """Tell whether a multiple of `evaluate_every` has been reached, or jumped over."""
-        every, step = self._run.training.evaluate_every, self._replica.learner.trained
+        every = self._run.training.evaluate_every
+        step = self._replica.learner.trained
         due = bool(every) and step // every > self._evaluated_at // every
         if due:
             self._evaluated_at = step

@@ -56,7 +56,8 @@ class PlannedWorkload(Workload):
         self._group_evaluates = self._was_shared = False
 
     def _new_core(self, me: PeerID, options: Mapping[str, Any]) -> SampledCollective:
-        run, spec = self._run, self._replica.spec
+        run = self._run
+        spec = self._replica.spec
         return SampledCollective(
             me,
             spec,
@@ -68,7 +69,8 @@ class PlannedWorkload(Workload):
 
     def annotate(self, progress: Progress) -> Progress:
         """Add the run's speed, the speedup and any standby to a progress report."""
-        core, recent = self.core, self._throughput.recent
+        core = self.core
+        recent = self._throughput.recent
         progress = replace(
             progress,
             steps_per_second=recent / core.budget.batch if recent else None,
@@ -103,7 +105,8 @@ class PlannedWorkload(Workload):
         return progress
 
     def detail(self) -> dict[str, Any]:
-        core, plan = self.core, self.core.plan
+        core = self.core
+        plan = self.core.plan
         share = None if core.finished else core.share
         return {
             "run_samples": core.budget.samples,
@@ -122,7 +125,8 @@ class PlannedWorkload(Workload):
 
     @property
     def _recent_speedup(self) -> float | None:
-        rate, alone = self._throughput.recent, self._throughput.alone(self.core.workload.cost)
+        rate = self._throughput.recent
+        alone = self._throughput.alone(self.core.workload.cost)
         if not (rate and alone):
             return None
         return round(min(rate / alone, self._capacity), 2) if self._is_shared else 1.0
@@ -139,13 +143,17 @@ class PlannedWorkload(Workload):
     @property
     def _capacity(self) -> float:
         """The members' combined speed over ours. A speedup beyond it would be a measuring error."""
-        own, shares = self.core.share, self.core.plan.shares
+        own = self.core.share
+        shares = self.core.plan.shares
         if own is None or not all(share.sample_s for share in shares) or len(shares) < 2:
             return math.inf
         return sum(own.sample_s / share.sample_s for share in shares)
 
     def observe(self, event: CollectiveEvent) -> None:
-        core, plan, before, self._plan = self.core, self.core.plan, self._plan, self.core.plan
+        core = self.core
+        plan = self.core.plan
+        before = self._plan
+        self._plan = self.core.plan
         if isinstance(event, StateAdopted) and event.finite:
             self._throughput.jumped()
         if isinstance(event, MeanApplied):
@@ -167,14 +175,16 @@ class PlannedWorkload(Workload):
         return await self._prefetch.narrowed(check) if self._prefetch else check
 
     def train(self, wanted: TrainStep) -> TrainedBatch:
-        work, learner = wanted.work, self._replica.learner
+        work = wanted.work
+        learner = self._replica.learner
         assert work is not None
         trained = learner.train_samples(work.positions, progress=work.progress, scale=work.lr_scale)
         learner.trained = wanted.step + 1
         return replace(trained, samples=len(work.positions))
 
     def stepped(self, trained: TrainedBatch, seconds: float) -> TimedStep:
-        samples, gradient_s = trained.samples or 0, min(seconds, trained.gradient_s or seconds)
+        samples = trained.samples or 0
+        gradient_s = min(seconds, trained.gradient_s or seconds)
         self._replica.training_seconds += seconds
         self._throughput.stepped(samples, seconds, overhead_s := seconds - gradient_s)
         return TimedStep(trio.current_time(), trained.finite, samples, gradient_s, overhead_s)

@@ -18,12 +18,14 @@ _MARGIN_TOKENS: Final = 1 << 20
 
 class Prefetch:
     def __init__(self, feed: Feed, core: SampledCollective, run: RunSpec) -> None:
-        self._feed, self._core = feed, core
+        self._feed = feed
+        self._core = core
         self._margin = max(1, _MARGIN_TOKENS // getattr(run.model, "context", 1))
 
     def follow(self) -> None:
         """Called when the plan may have changed. A peer without the run's state fetches nothing."""
-        core, plan = self._core, self._core.plan
+        core = self._core
+        plan = self._core.plan
         positions = []
         if core.ready and not (core.finished or core.standby_until or core.in_reserve):
             assigned = core.workload.assigned

@@ -47,9 +47,12 @@ class Throughput:
         self._evaluate_every = evaluate_every
         self._marks: deque[_Mark] = deque(maxlen=_RECENT)
         self._full_steps_s: deque[float] = deque(maxlen=_RECENT)
-        self._samples, self._seconds = 0, 0.0
-        self._sample_s, self._overhead_s = _Mean(), _Mean()
-        self._full_step_s, self._evaluation_s = _Mean(), _Mean()
+        self._samples = 0
+        self._seconds = 0.0
+        self._sample_s = _Mean()
+        self._overhead_s = _Mean()
+        self._full_step_s = _Mean()
+        self._evaluation_s = _Mean()
         self.recent: float | None = None
         """The run's rate over the last rounds with the same number of members."""
 

@@ -76,7 +76,8 @@ def _with_new_ids(messages: Sequence[Message], length: int) -> list[Message]:
             unanswered.remove(ids)
             renamed.append(replace(message, tool_call_id=ids[1]))
             continue
-        calls, unanswered = [], []
+        calls = []
+        unanswered = []
         for number, call in enumerate(message.tool_calls):
             digest = hashlib.sha256(f"{index} {number} {call.arguments}".encode()).hexdigest()
             calls.append(replace(call, id=digest[:length]))

@@ -86,7 +86,8 @@ def _braces(fields: Mapping[str, Any]) -> str:
 
 def typescript_definition(function: Mapping[str, Any]) -> str:
     """gpt-oss: a function type, with descriptions and defaults as comments."""
-    schema, lines = function.get("parameters") or {}, []
+    schema = function.get("parameters") or {}
+    lines = []
     for name, member in (schema.get("properties") or {}).items():
         comment = f"// {member['description']}\n" if member.get("description") else ""
         default = member.get("default")

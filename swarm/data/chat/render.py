@@ -91,7 +91,8 @@ def sequences(
         text, spans = join(chat, lay_out(chat, messages[: last + 1], tools, "training"))
         if last not in spans:
             raise UnsupportedError("the answer does not continue the template's generation prompt")
-        count, characters = count + 1, characters + len(text)
+        count = count + 1
+        characters = characters + len(text)
         if count > SEQUENCES_MAX or characters > CHARACTERS_MAX:
             raise UnsupportedError(_TOO_LONG)
         yield text, {index: span for index, span in spans.items() if index in pending}
@@ -102,7 +103,9 @@ def join(chat: ChatFormat, slots: Sequence[Slot]) -> tuple[str, Spans]:
     """Put separators between slots. Return the text and the answers that can be learned from it."""
     parts: list[str] = []
     found: list[tuple[Slot, int, int]] = []
-    length, start, opening = 0, 0, slots[0]
+    length = 0
+    start = 0
+    opening = slots[0]
     for before, slot in pairwise(slots):
         separator = chat.separators.get(separator_key(before, slot))
         if separator is None:
@@ -112,7 +115,8 @@ def join(chat: ChatFormat, slots: Sequence[Slot]) -> tuple[str, Spans]:
         parts += (separator, slot.text)
         length += len(separator) + len(slot.text)
         if slot.kind == "assistant":
-            start, opening = length - len(slot.text), slot
+            start = length - len(slot.text)
+            opening = slot
         elif slot.kind in ("stop", "call_stop"):
             found.append((opening, start, length))
     if length > CHARACTERS_MAX:

@@ -46,7 +46,8 @@ def lay_out(
     )
     context_moves = merged and chat.system == "last_question"
     if tools and style.position == "last_question":
-        tools_at, context_moves = max(tools_at, last_question), True
+        tools_at = max(tools_at, last_question)
+        context_moves = True
 
     slots = [Slot("start")]
     names: dict[str, str] = {}  # of the functions, by call ID
@@ -67,13 +68,15 @@ def lay_out(
         else:
             names |= {call.id: call.name for call in message.tool_calls}
             reasoning, answer = split_reasoning(chat, message)
-            suffix, is_last = _prompt_suffix(chat, slots[-1]), index == len(messages) - 1
+            suffix = _prompt_suffix(chat, slots[-1])
+            is_last = index == len(messages) - 1
             is_current = 0 <= last_question < index
             kept = chat.reasoning == "kept" or (chat.reasoning == "last_turn" and is_current)
             shown = (bool(reasoning) and kept) or (is_current and style.empty_reasoning)
             opening = ""
             if is_last:
-                shown, rewritten = shown or (kept and chat.empty_reasoning), False
+                shown = shown or (kept and chat.empty_reasoning)
+                rewritten = False
             if is_last and purpose == "training":
                 shown = shown or bool(reasoning) or bool(suffix and not _is_closed(chat, suffix))
                 opening = "" if shown else suffix

@@ -70,7 +70,8 @@ def detect_tools(template: Template, chat: ChatFormat) -> ToolFormat:
     result = answered.rpartition(CALL_VALUE)[2]
     result_fields: dict[ResultField, str] = {"result": RESULT.content}
     if CALL.id.upper() in other_id:
-        result, result_fields["result_id"] = other_id, CALL.id.upper()
+        result = other_id
+        result_fields["result_id"] = CALL.id.upper()
     elif answered.count(CALL.name) > call.count(CALL.name) and CALL.name in result:
         result_fields["result_name"] = CALL.name
     two_lines = replace(RESULT, content=f"{RESULT.content}\n{RESULT.content}")
@@ -128,7 +129,8 @@ def _result_suffix(template: Template, chat: ChatFormat) -> str | None:
         history = template.write((USER, CALLING, RESULT, ANSWER, USER), prompt=True)
     except UnsupportedError:
         return None
-    prompt, history = _after(RESULT, prompt), _after(RESULT, history)
+    prompt = _after(RESULT, prompt)
+    history = _after(RESULT, history)
     suffix = prompt.removeprefix(_common_prefix(prompt, history))
     return None if suffix == chat.prompt_suffix else suffix
 

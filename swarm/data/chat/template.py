@@ -64,7 +64,8 @@ class Template:
 
     def check(self, chat: ChatFormat, conversation: Conversation) -> None:
         """Raise UnsupportedError unless the format gives the template's texts and prompts."""
-        messages, tools = adapt(chat, conversation.messages), conversation.tools
+        messages = adapt(chat, conversation.messages)
+        tools = conversation.tools
         for text, spans in sequences(chat, messages, tools):
             prefix = messages[: max(spans) + 1]
             expected = self.transcript(chat, prefix, tools)

@@ -92,7 +92,9 @@ class TokenEncoder:
         """Tokenize the text as a whole, and learn the tokens that overlap a learned span."""
         (encoding,) = self._backend.encode([rendered.text], offsets=True)
         self._check(encoding.ids)
-        spans, tokens, position = list(reversed(rendered.learned)), array("i"), 0
+        spans = list(reversed(rendered.learned))
+        tokens = array("i")
+        position = 0
         for token, (start, end) in zip(encoding.ids, encoding.offsets, strict=True):
             if start == end:  # some tokenizers trim whitespace from their offsets
                 start = min(start, position)

@@ -43,7 +43,8 @@ def open_text(
       kept_in: this run's own directory, which caches the tokens for the next start.
       origins: receives the files and lines of a corpus, which is then not read from the cache.
     """
-    data, model = run.data, run.model
+    data = run.data
+    model = run.model
     assert isinstance(data, TextSpec | OwnDataSpec)
     if not isinstance(model, HuggingFaceSpec):
         if isinstance(data, ExamplesSpec | OwnDataSpec):
@@ -63,7 +64,8 @@ def open_text(
 def _open_corpus(
     run: RunSpec, encoder: Encoder, path: str, kept_in: Path | None, origins: Origins | None
 ) -> Corpus:
-    data, context = run.data, getattr(run.model, "context", 1)
+    data = run.data
+    context = getattr(run.model, "context", 1)
     if isinstance(data, OwnDataSpec):
         data = replace(data, pattern=path or data.pattern)
         return open_own(
@@ -125,7 +127,8 @@ def _open_store(
 def _tokenize(
     data: ExamplesSpec, encoder: Encoder, path: str, file: IO[bytes], origins: Origins | None = None
 ) -> None:
-    writer, skip = StoreWriter(file, origins), set(data.skip)
+    writer = StoreWriter(file, origins)
+    skip = set(data.skip)
     for index, record in enumerate(run_records(data, path)):
         if index not in skip:
             with suppress(UnsupportedError):  # `murmura new` has reported these

@@ -54,7 +54,8 @@ def _needs_earlier_reader(spec: ExamplesSpec, place: str) -> bool:
 
 
 def _verified(spec: ExamplesSpec, place: str, *, earlier: bool) -> Iterator[Record]:
-    digest, report = hashlib.sha256(), Report()
+    digest = hashlib.sha256()
+    report = Report()
     for record in read_records(place, spec, report, earlier=earlier):
         digest.update(line_of(record))
         yield record

@@ -111,7 +111,8 @@ def split_store(
 ) -> Corpus:
     """Use the given validation split, or else sample the share `held_out`. Raises DataError."""
     sequences = np.fromiter(_sequences(store, len(start), context, stable), dtype=_DTYPE)
-    training, validation = sequences[~sequences["validation"]], sequences[sequences["validation"]]
+    training = sequences[~sequences["validation"]]
+    validation = sequences[sequences["validation"]]
     if not len(training):
         raise DataError(f"no training example has anything to learn in its first {context} tokens")
     validation = validation[~np.isin(validation["key"], training["key"])]
@@ -143,7 +144,8 @@ def choose_split(
     split = SplitSpec(passage_bytes=_passage_bytes(store) if store.tokens.itemsize == 1 else 0)
     sequences = np.fromiter(_sequences(store, len(start), context, split), dtype=_DTYPE)
     keys, copies = np.unique(sequences["key"][~sequences["validation"]], return_counts=True)
-    wanted, scores = _wanted(len(keys), held_out), []
+    wanted = _wanted(len(keys), held_out)
+    scores = []
     for seed in range(min(_SEEDS_MAX, 1 + _HASHES_MAX // max(1, len(keys)))):
         chosen = _held_out(keys, held_out, seed)
         scores.append((abs(len(chosen) - wanted), int(copies[chosen].sum()) - len(chosen)))
@@ -170,7 +172,8 @@ def _sequences(
     store: Store, start_tokens: int, context: int, stable: SplitSpec | None
 ) -> Iterator[Entry]:
     """Truncate conversations to the context, and split documents into equal pieces that fit it."""
-    tokens, piece_max = store.tokens, max(1, context - start_tokens)
+    tokens = store.tokens
+    piece_max = max(1, context - start_tokens)
     if tokens.itemsize == 1:  # byte models draw their windows from longer passages
         piece_max = max(context, stable.passage_bytes if stable else _passage_bytes(store))
     for entry in store.entries():

@@ -54,7 +54,8 @@ class StoreWriter:
             self._end += len(tokens)
             if isinstance(example, Passage) and example.continues:
                 continue
-            length, is_text = self._end - self._start, isinstance(example, Passage)
+            length = self._end - self._start
+            is_text = isinstance(example, Passage)
             self._entries += _ENTRY.pack(self._start, length, key, is_text, record.validation)
             self._start = self._end
 

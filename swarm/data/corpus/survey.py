@@ -93,7 +93,8 @@ def survey(
         checker = Checker(
             encoder, data.chat, limits.conversation, report, partial(mismatch, tokenizer)
         )
-        writer, guess = StoreWriter(tokens), GoalGuess()
+        writer = StoreWriter(tokens)
+        guess = GoalGuess()
         for index, record in enumerate(spool):
             writer.add(record, checker.encode(index, record))
             guess.add(record)

@@ -124,9 +124,11 @@ class Conversion:
             case {"label": list(labels), "text": list(texts)}:
                 pass
             case dict(by_label):
-                labels, texts = by_label, list(by_label.values())
+                labels = by_label
+                texts = list(by_label.values())
             case _:
-                labels, texts = ascii_uppercase, [text_of(item) for item in items_of(value)]
+                labels = ascii_uppercase
+                texts = [text_of(item) for item in items_of(value)]
                 answer = text_of(self._cell(self._layout.answer))
                 is_letter = answer in list(ascii_uppercase) and answer not in texts
                 labelled = all(
@@ -146,7 +148,8 @@ class Conversion:
 
     def _answer(self) -> Message:
         layout = self._layout
-        value, choices = self._cell(layout.answer), self._cell(layout.choices)
+        value = self._cell(layout.answer)
+        choices = self._cell(layout.choices)
         if type(value) is int and _is_strings(choices) and 0 <= value < len(choices):
             self.notes.append("answer read as a zero-based index into the choices")
             value = choices[value]

@@ -50,7 +50,9 @@ def _message(item: dict[str, Any]) -> dict[str, Any]:
     key = next((key for key in CONTENT_KEYS if item.get(key) is not None), "")
     if not isinstance(parts := item.get(key), list) or not any(map(_is_part, parts)):
         return item
-    kept, calls, after_text = [], [], False
+    kept = []
+    calls = []
+    after_text = False
     for part in map(_part, parts):
         if isinstance(part, dict) and part.get("type") == "tool_call" and "text" in part:
             calls.append(part["text"])

@@ -23,8 +23,26 @@ _DATA: Final = TABLES | {".txt", ".md", ".raw", ".tokens", ".htm", ".html", ".do
 _FILES: Final = _DATA | {".doc", ".npz", ".py", ".rst", ".tar", ".toml", ".xls", ".zip"}
 _UNSUPPORTED_DATA: Final = frozenset(
     (
-        *(".7z", ".bz2", ".lz4", ".rar", ".tar", ".tgz", ".xz", ".zip", ".zst", ".zstd"),
-        *(".arrow", ".avro", ".db", ".doc", ".feather", ".h5", ".pkl", ".sqlite", ".xls", ".xml"),
+        ".7z",
+        ".bz2",
+        ".lz4",
+        ".rar",
+        ".tar",
+        ".tgz",
+        ".xz",
+        ".zip",
+        ".zst",
+        ".zstd",
+        ".arrow",
+        ".avro",
+        ".db",
+        ".doc",
+        ".feather",
+        ".h5",
+        ".pkl",
+        ".sqlite",
+        ".xls",
+        ".xml",
     )
 )
 """Unlike a picture on the card, these may hold the dataset's text."""

@@ -15,7 +15,8 @@ from murmura.swarm.data.examples.splits import split_named
 
 def json_rows(stream: TextIO, layouts: Layouts, *, transposes: bool = True) -> Iterator[Row]:
     """Yield the rows of a seekable stream. Raises UnreadableError."""
-    scanner, problem = Scanner(stream), ""
+    scanner = Scanner(stream)
+    problem = ""
     opening = scanner.peek()
     try:
         first = scanner.value()
@@ -63,7 +64,8 @@ def _indexed_rows(value: dict[str, Any], layouts: Layouts) -> list[dict[str, Any
 
 def _zipped_rows(value: dict[str, Any], layouts: Layouts) -> list[dict[str, Any]]:
     columns = {k: v for k, v in value.items() if _is_list_of_rows(v, layouts)}
-    layout, lengths = layouts.of_row(value), set(map(len, columns.values()))
+    layout = layouts.of_row(value)
+    lengths = set(map(len, columns.values()))
     if not layout or layout != layouts.of_row(columns) or len(columns) < 2 or len(lengths) > 1:
         return []
     return [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]

@@ -93,7 +93,8 @@ class Scanner:
                 f"has a row of more than {LINE_MAX >> 20} MiB in line {self.line}"
             )
         if block := self._stream.read(min(max(_BLOCK, unread), LINE_MAX - unread)):
-            self._text, self._at = self._text[self._at :] + block, 0
+            self._text = self._text[self._at :] + block
+            self._at = 0
         return bool(block)
 
     def _advance(self, position: int) -> None:

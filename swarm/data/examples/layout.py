@@ -119,7 +119,8 @@ class Layouts:
 def _recognized(header: _Header) -> Layout:
     find = header.find
     # Beside `instruction`, `prompt` usually repeats the whole row in some model's template.
-    task, question = find("instruction", "prompt"), find(*_QUESTION)
+    task = find("instruction", "prompt")
+    question = find(*_QUESTION)
     if not (task or question or find("input")):
         question = find(*_OTHER_PROMPT)
     prompt = tuple(filter(None, (task, find("context", "passage"), question, find("input"))))

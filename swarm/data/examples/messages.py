@@ -82,7 +82,8 @@ def _message(item: Any, note: Callable[[str], None]) -> Message:
         return Message(role, _result(body), tool_call_id=text_of(item.get("tool_call_id")))
     calls = _first(item, "tool_calls", "function_call")
     if speaker in _CALL_ROLES:
-        body, calls = None, body
+        calls = body
+        body = None
     content, thinking = _content(body)
     if role != "assistant":
         return Message(role, content)

@@ -39,7 +39,8 @@ def with_chosen_texts(items: Iterator[Row | Passage], layouts: Layouts) -> Itera
 
 
 def _resolved(row: Row, numbering: str, layouts: Layouts) -> Row:
-    readings, layout = _readings(row, layouts), layouts.of_row(row.cells)
+    readings = _readings(row, layouts)
+    layout = layouts.of_row(row.cells)
     if not (readings and layout):
         return row
     if numbering == _LITERAL or readings.keys() == {_LITERAL}:
@@ -58,7 +59,8 @@ def _readings(row: Row, layouts: Layouts) -> dict[str, str]:
     layout = layouts.of_row(row.cells)
     if not (layout and layout.choices and layout.answer):
         return {}
-    choices, answer = row.cells[layout.choices], text_of(row.cells[layout.answer])
+    choices = row.cells[layout.choices]
+    answer = text_of(row.cells[layout.answer])
     if not (isinstance(choices, list) and all(isinstance(each, str) for each in choices)):
         return {}
     found = {_LITERAL: answer} if answer in choices else {}

@@ -134,7 +134,8 @@ class _Reader:
             self._report.skip_file(name, str(error), size)
 
     def _content(self, name: str, path: Path) -> Generator[Row | Passage]:
-        layouts, earlier = self._layouts, self._earlier
+        layouts = self._layouts
+        earlier = self._earlier
         with closing(
             read_file(path, self._parser, layouts, self._encoding, earlier=earlier)
         ) as items:
@@ -176,7 +177,9 @@ class _Reader:
     def _converted(
         self, name: str, content: Iterable[Row | Passage], validation: bool
     ) -> Iterator[Record]:
-        line, section, held_out = 1, "", False
+        line = 1
+        section = ""
+        held_out = False
         # The rows of `test.csv` may all say so, although the user chose to train on it.
         has_split_column = (
             self._holds_out and not self._earlier and split_mentioned(name) not in _HELD_OUT

@@ -82,7 +82,8 @@ def select(
         splits = {name: labels[each] for name, each in declared.files.items() if each in labels}
         complete = "train" in splits.values()
     elif split:
-        splits, complete = _named_splits(data, split), True
+        splits = _named_splits(data, split)
+        complete = True
     else:
         splits = splits_of(data, earlier=earlier)
         complete = {"train"} < set(splits.values())

@@ -37,7 +37,8 @@ def split_mentioned(name: str) -> Split | None:
 
 def has_label(name: str, label: str) -> bool:
     """Tell whether a file or one of its directories is named `label`, apart from shard numbers."""
-    path, label = _path(name), label.lower()
+    path = _path(name)
+    label = label.lower()
     return any(
         label == part or re.match(rf"{re.escape(label)}(\.|[-_]\d)", part)
         for part in (*path.parent.parts, path.stem)

@@ -120,12 +120,15 @@ def _asked(found: list[tuple[Role, str]]) -> bool:
 
 def marked_text(conversation: Iterable[tuple[Role, str]], turns: TurnsSpec) -> str:
     """Render a conversation as model input, with markers around each learned span."""
-    written, between = "", turns.opening
+    written = ""
+    between = turns.opening
     for who, text in conversation:
         if who == "system":
-            written, between = turns.before_system + text, turns.after_system
+            written = turns.before_system + text
+            between = turns.after_system
         elif who == "user":
-            written, between = written + between + text, turns.question
+            written = written + between + text
+            between = turns.question
         else:
             written += f"{turns.answer}{ANSWER}{text}{turns.end}{ANSWER_END}"
     return written

@@ -98,7 +98,8 @@ def read_run_text(
             turns=spec.turns if isinstance(spec, ChatsSpec) else None,
             into=into,
         )
-        text, note = Text(found.data, found.sha256, len(found.taken)), _differing(found)
+        text = Text(found.data, found.sha256, len(found.taken))
+        note = _differing(found)
     else:
         text = read_text(where, bytes_max=spec.bytes_max, memory_max_bytes=memory_max_bytes)
         note = ""
@@ -116,7 +117,8 @@ def _as_it_is(path: Path, spec: DocumentsSpec, into: BinaryIO | None) -> Text | 
     try:
         if not path.is_file() or path.stat().st_size > spec.bytes_max:
             return None
-        digest, pieces = hashlib.sha256(), []
+        digest = hashlib.sha256()
+        pieces = []
         with path.open("rb") as file:
             while piece := file.read(_READ_BYTES):
                 digest.update(piece)

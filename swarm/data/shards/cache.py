@@ -106,7 +106,8 @@ def evict(folder: Path, keep: Collection[str], *, beside: Path) -> int:
     with suppress(OSError):
         for path in list(folder.iterdir()):
             with suppress(OSError):
-                name, found = _NAME.fullmatch(path.name), path.stat()
+                name = _NAME.fullmatch(path.name)
+                found = path.stat()
                 if name and name[1] not in keep and found.st_dev == beside.stat().st_dev:
                     path.unlink()
                     freed += found.st_size

@@ -68,7 +68,8 @@ class ShardExchange:
 
     async def shard_list(self, fetcher: FileFetcher) -> tuple[NamedFile, ...]:
         """Get the list from the disk, members, the Hub or a whole copy. Raises DataError."""
-        data, hub = self._data, self.sources.hub
+        data = self._data
+        hub = self.sources.hub
         if shards := await in_thread(stored_list, data, self._folder):
             return shards
         peers = await self._members.connected()

@@ -96,7 +96,8 @@ class Feed:
 
     async def ready(self, positions: Sequence[int]) -> None:
         """Wait until these positions can be read without blocking. They stay so until another call returns."""
-        text, began_s = await self.opened(), trio.current_time()
+        text = await self.opened()
+        began_s = trio.current_time()
         if positions == self._served:
             return
         blocks = list(dict.fromkeys(text.order.locate(at)[0] for at in positions))
@@ -114,12 +115,14 @@ class Feed:
             self._awaited.remove(blocks)
             if self._served and not self._awaited:
                 self._waited_s += trio.current_time() - began_s
-        self._needed, self._served = blocks, positions
+        self._needed = blocks
+        self._served = positions
         self._want()
 
     async def at_hand(self, pairs: Sequence[tuple[int, int]]) -> tuple[tuple[int, int], ...]:
         """Prepare the first pairs of positions that need no download, and return them."""
-        text, found = await self.opened(), []
+        text = await self.opened()
+        found = []
         for pair in pairs:
             blocks = [text.order.locate(position)[0] for position in pair]
             if all(block in text or text.store.has(block.shard) for block in blocks):
@@ -158,7 +161,8 @@ class Feed:
     @property
     def is_stalled(self) -> bool:
         """Whether a step is waiting for a shard."""
-        text, blocks = self._text, itertools.chain(*self._awaited)
+        text = self._text
+        blocks = itertools.chain(*self._awaited)
         return text is not None and not all(b in text or text.store.has(b.shard) for b in blocks)
 
     @property
@@ -188,7 +192,8 @@ class Feed:
 
     async def run(self, opening: Opening, from_members: FromMembers) -> None:
         """Work until cancelled."""
-        text, self._failure = opening.text, None
+        text = opening.text
+        self._failure = None
         self._from_members = from_members
         text.store.is_stopped = False
         try:

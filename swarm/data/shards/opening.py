@@ -56,7 +56,8 @@ def open_shards(run: RunSpec, place: str = "") -> ShardedText:
     """
     data = run.data
     assert isinstance(data, ShardsSpec)
-    place, folder = place or data.pattern, Path(tempfile.mkdtemp(prefix="murmura-shards-"))
+    place = place or data.pattern
+    folder = Path(tempfile.mkdtemp(prefix="murmura-shards-"))
     try:
         sources = sources_of(data, place)
         shards = stored_list(data, folder) or rebuilt_list(data, place, sources.hub)
@@ -147,10 +148,12 @@ class Opening:
     ) -> None:
         from murmura.swarm.huggingface.opening import check_model  # loads torch
 
-        data, model = run.data, run.model
+        data = run.data
+        model = run.model
         assert isinstance(data, ShardsSpec)
         assert isinstance(model, HuggingFaceSpec)
-        self._data, self._path = data, folder / _VALIDATION
+        self._data = data
+        self._path = folder / _VALIDATION
         self._encoder = encoder = TokenEncoder(model, load_tokenizer(check_model(model)), None)
         validation, self._skipped = _stored_validation(self._path)
         self._new_order = partial(Order, shards, data, context=model.context, seed=run.seed)
@@ -179,7 +182,8 @@ class Opening:
 
     def advance(self) -> None:
         """Read the next missing block."""
-        block, text = self.missing[0], self.text
+        block = self.missing[0]
+        text = self.text
         try:
             rows = text.tokenize(block)
         except UnreadableShardError:

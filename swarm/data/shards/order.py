@@ -77,7 +77,8 @@ class Order:
         seed: int,
         unreadable: Collection[int] = (),
     ) -> None:
-        self._mix, self._seed = data.mix, seed
+        self._mix = data.mix
+        self._seed = seed
         self._block_rows = max(1, BLOCK_TOKENS // context)
         self.shard_rows = [rows_of(shard, data, context) for shard in shards]
         if data.mix * max(self.shard_rows) > _WINDOW_BLOCKS_MAX * self._block_rows:
@@ -129,7 +130,8 @@ class Order:
 
         Much smaller shards come last, since their text would be repeated often.
         """
-        rows, shards = self._training_rows, first_shards(len(self.shard_rows))
+        rows = self._training_rows
+        shards = first_shards(len(self.shard_rows))
         others = np.roll(shards, -int(np.argmax(shards == shard)))[1:]
         others = others[rows[others] > 0]
         shortfall = np.maximum(0, rows[shard] // 2 - rows[others])
@@ -156,7 +158,8 @@ class Order:
     def _group_at(self, position: int) -> tuple[list[Block], range]:
         number, offset = divmod(position, self.pass_rows)
         window = number * self.windows_per_pass + _interval(self._pass(number)[1], offset)
-        found, start = self._window(window), self.start_of(window)
+        found = self._window(window)
+        start = self.start_of(window)
         group = _interval(found.group_starts, position - start)
         blocks = found.blocks[group * GROUP_BLOCKS : (group + 1) * GROUP_BLOCKS].tolist()
         first, end = found.group_starts[group : group + 2].tolist()

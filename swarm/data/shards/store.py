@@ -47,8 +47,10 @@ class Store:
     def __init__(
         self, shards: Sequence[NamedFile], sources: Sources, cache: Cache, *, column: str
     ) -> None:
-        self.shards, self.cache = shards, cache
-        self._sources, self._column = sources, column
+        self.shards = shards
+        self.cache = cache
+        self._sources = sources
+        self._column = column
         self._by_hash = {shard.sha256: shard for shard in shards}
         self.is_stopped = False
         """Setting it makes a fetch fail soon."""
@@ -101,7 +103,8 @@ class Store:
 
     def _extracted(self, shard: int, keep: Collection[int], *, is_early: bool) -> Path:
         """Raises ContentError and DataError."""
-        file, target = self.shards[shard], self.text_path(shard)
+        file = self.shards[shard]
+        target = self.text_path(shard)
         with self._writing(shard):
             self.cache.record(target)
             if target in self.cache:
@@ -141,7 +144,8 @@ class Store:
         return self.cache.path(file.sha256, SHARD)
 
     def _verified_copy(self, shard: int, keep: Collection[int], *, is_early: bool) -> Path:
-        file, problems = self.shards[shard], []
+        file = self.shards[shard]
+        problems = []
         download, *own = self.copies_of(file.sha256)
         if not _fault(download, file):
             return download
@@ -181,7 +185,8 @@ class Store:
     @contextmanager
     def _writing(self, shard: int) -> Iterator[None]:
         """Keep the cache's account of a shard's files, which members' downloads change as well."""
-        file, suffixes = self.shards[shard], (_FROM_HUB, SHARD + PARTIAL_SUFFIX, SHARD, TEXT)
+        file = self.shards[shard]
+        suffixes = (_FROM_HUB, SHARD + PARTIAL_SUFFIX, SHARD, TEXT)
         paths = [self.cache.path(file.sha256, suffix) for suffix in suffixes]
         with self._lock:
             try:

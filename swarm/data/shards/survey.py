@@ -92,7 +92,8 @@ def survey_shards(
 
     Raises DataError and OSError.
     """
-    shards, hub = corpus.hashed(), corpus.hub
+    shards = corpus.hashed()
+    hub = corpus.hub
     if len(list_of(shards)) > SHARD_LIST_BYTES_MAX:
         raise DataError(f"{len(shards):,} shards are too many: merge them, or choose a subset")
     sizes, texts, tokens = Counter[str](), Counter[str](), Counter[str]()  # by format
@@ -101,7 +102,8 @@ def survey_shards(
         store = Store(shards, sources, Cache(Path(folder), 1 << 62), column=column)
         sample = _sample(store)
         for index in sample:
-            shard, path = shards[index], store.fetch(index, ())
+            shard = shards[index]
+            path = store.fetch(index, ())
             sizes[format_of(shard.name)] += shard.byte_count
             tokens[format_of(shard.name)] += _estimate_tokens(encoder, path)
             texts[format_of(shard.name)] += path.stat().st_size
@@ -136,9 +138,11 @@ def survey_shards(
 def _sample(store: Store) -> list[int]:
     """Fetch readable shards, starting with the first validation shard. Raises DataError."""
     chosen: list[int] = []
-    formats, size = set(), 0
+    formats = set()
+    size = 0
     for index in map(int, first_shards(len(store.shards))):
-        shard, form = store.shards[index], format_of(store.shards[index].name)
+        shard = store.shards[index]
+        form = format_of(store.shards[index].name)
         fits = len(chosen) < _SAMPLED_SHARDS and size + shard.byte_count <= _SAMPLED_BYTES
         if form in formats and (not fits or _is_exhausted(store, form)):
             continue

@@ -37,8 +37,11 @@ class ShardedText:
         context: int,
         seed: int,
     ) -> None:
-        self.order, self.store, self.context = order, store, context
-        self._encode, self._seed = encode, seed
+        self.order = order
+        self.store = store
+        self.context = context
+        self._encode = encode
+        self._seed = seed
         self.validation: Sequence[Tokens] = ()
         self.wanted: Collection[Block] = ()
         """These blocks are not dropped from memory."""
@@ -97,7 +100,8 @@ class ShardedText:
 
     def tokenize(self, block: Block) -> list[Tokens]:
         """Raises DataError."""
-        store, shard = self.store, block.shard
+        store = self.store
+        shard = block.shard
         if not (store.has(shard) and store.text_path(shard).exists()):
             store.fetch(shard, self.order.shards_in(max(0, block.window)))
         if (source := store.source_of(shard)) == shard:
@@ -106,9 +110,11 @@ class ShardedText:
         return [rows[index % len(rows)] for index in range(block.rows)]
 
     def _read(self, block: Block) -> list[Tokens]:
-        order, room = self.order, block.rows * self.context
+        order = self.order
+        room = block.rows * self.context
         path = self.store.text_path(block.shard)
-        parts, count = range(block.first, block.first + block.rows), order.shard_rows[block.shard]
+        parts = range(block.first, block.first + block.rows)
+        count = order.shard_rows[block.shard]
         try:
             tokens = self._encode(read_parts(path, parts, count, bytes_max=room * TOKEN_BYTES_MAX))
         except OSError as error:

@@ -28,7 +28,8 @@ class Architecture:
         if config.model_type not in _NAMES:
             raise unsupported(config.model_type)
         self.name = _NAMES[config.model_type]
-        self._config, self._rope = config, config.rope_parameters
+        self._config = config
+        self._rope = config.rope_parameters
         self._scaling = self._rope.get("rope_type", "default")
         usual = config.hidden_size // config.num_attention_heads
         self._head: int = getattr(config, "head_dim", None) or usual
@@ -55,7 +56,8 @@ class Architecture:
         """Add the hyperparameters to a `GGUFWriter`."""
         import gguf
 
-        config, context = self._config, self._config.max_position_embeddings
+        config = self._config
+        context = self._config.max_position_embeddings
         # llama.cpp has no sliding window for these models, so it agrees only within one window.
         writer.add_context_length(min(context, getattr(config, "sliding_window", None) or context))
         writer.add_vocab_size(config.vocab_size)

@@ -42,7 +42,8 @@ def add_vocabulary(writer: Any, backend: Any, size: int) -> None:
     from gguf import TokenType
 
     data = json.loads(backend.to_str())
-    model, steps = data["model"], (*_steps(data["normalizer"]), *_steps(data["pre_tokenizer"]))
+    model = data["model"]
+    steps = (*_steps(data["normalizer"]), *_steps(data["pre_tokenizer"]))
     if model["type"] != "BPE" or model["continuing_subword_prefix"] or model["end_of_word_suffix"]:
         raise unsupported("this kind of tokenizer")
     if model["ignore_merges"]:

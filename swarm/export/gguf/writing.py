@@ -97,7 +97,9 @@ def _header(source: Path, run: RunSpec) -> tuple[Any, Architecture]:
     """Return a `GGUFWriter` with the metadata."""
     import gguf
 
-    config, tokenizer, chat = open_config(source), load_tokenizer(source), format_of(run.data)
+    config = open_config(source)
+    tokenizer = load_tokenizer(source)
+    chat = format_of(run.data)
     architecture = Architecture(config)
     writer = gguf.GGUFWriter(None, architecture.name)
     writer.add_type(gguf.GGUFType.MODEL)

@@ -18,7 +18,8 @@ class WithEncoders:
     """Like a `TrainedModel`, with the source's other tensors unchanged. Raises DataError."""
 
     def __init__(self, text: TrainedModel, model: HuggingFaceSpec) -> None:
-        folder, tied = Path(model.folder), text.network.config.tie_word_embeddings
+        folder = Path(model.folder)
+        tied = text.network.config.tie_word_embeddings
         self._text = text
         config = open_composite(folder, tied=tied)
         outline(config)  # applies the limits for configs

@@ -16,7 +16,8 @@ _NEOX_ROPE_KEYS: Final = {"rope_theta": "rotary_emb_base", "partial_rotary_facto
 
 def export_config(source: Path, network: Any, dtype: str = "float32") -> dict[str, Any]:
     """Return the source's allowed keys in their original form, updated for the exported network."""
-    data, config = read_config(source), network.config
+    data = read_config(source)
+    config = network.config
     if "text_config" in data and "text_config" not in config.sub_configs:
         # Only the text part of a multimodal model was built.
         data = (data["text_config"] or {}) | {"model_type": config.model_type}

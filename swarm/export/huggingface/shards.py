@@ -28,7 +28,8 @@ _INDEX: Final = "model.safetensors.index.json"
 
 def write_shards(path: Path, model: TrainedModel | WithEncoders, dtype: str) -> None:
     """Replace the weights in a directory. Raises DataError, OSError."""
-    staging, existed = path / STAGING, path.exists()
+    staging = path / STAGING
+    existed = path.exists()
     shutil.rmtree(staging, ignore_errors=True)
     staging.mkdir(parents=True)
     try:

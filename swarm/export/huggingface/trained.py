@@ -36,12 +36,14 @@ class TrainedModel:
         self, model: HuggingFaceSpec, parameters: Mapping[str, Tensor], *, original: bool = False
     ) -> None:
         self._bits = model.base_bits if model.is_quantized and not original else None
-        folder, self._parameters = Path(model.folder), parameters
+        folder = Path(model.folder)
+        self._parameters = parameters
         self._keys = {key.removeprefix(PREFIX): key for key in parameters}
         self.network = skeleton(open_config(folder, tied=model.tied))
         if model.lora is not None and adapts_ends(self.network, self._keys):
             self.network = skeleton(open_config(folder, tied=False))
-        state, own = self.network.state_dict(), dict(self.network.named_parameters())
+        state = self.network.state_dict()
+        own = dict(self.network.named_parameters())
         buffers = dict(self.network.named_buffers())
         self.forms = forms_of(self.network)
         self._frozen = own.keys()

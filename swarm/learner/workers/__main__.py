@@ -25,7 +25,9 @@ def main(descriptor: int) -> NoReturn:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     logging.basicConfig(format="worker: %(message)s")
-    channel, activity, folder = Channel(socket.socket(fileno=descriptor)), Activity(), None
+    channel = Channel(socket.socket(fileno=descriptor))
+    activity = Activity()
+    folder = None
     try:
         start = channel.receive()
         folder = start["folder"]

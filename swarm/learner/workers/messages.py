@@ -44,7 +44,8 @@ class Setup:
 
     @classmethod
     def from_plain(cls, plain: dict[str, Any]) -> Self:
-        run, shape = run_from_plain(msgpack.unpackb(plain["run"])), plain["sample_shape"]
+        run = run_from_plain(msgpack.unpackb(plain["run"]))
+        shape = plain["sample_shape"]
         if isinstance(run.model, HuggingFaceSpec):
             run = replace(run, model=replace(run.model, folder=plain["model_folder"]))
         return cls(
@@ -63,7 +64,9 @@ def batch_to_plain(batch: Batch) -> list[Any]:
 
 
 def batch_from_plain(plain: list[Any]) -> Batch:
-    x, y, tokens_max = _from_plain(*plain[0]), _from_plain(*plain[1]), plain[2]
+    x = _from_plain(*plain[0])
+    y = _from_plain(*plain[1])
+    tokens_max = plain[2]
     return Batch(x, y) if tokens_max is None else ExampleBatch(x, y, tokens_max)
 
 

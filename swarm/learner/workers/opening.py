@@ -36,19 +36,31 @@ def open_learner(
     """
     first, *further = devices = find_devices(wanted)
     log.info("computing on %s", ", ".join(map(describe_device, devices)))
-    workers, spare_bytes = None, spare_bytes and spare_bytes // len(devices)
+    workers = None
+    spare_bytes = spare_bytes and spare_bytes // len(devices)
     if further:
         threads = torch.get_num_threads() if first == "cpu" else 1
         setup = Setup(
-            run=run, seed=seed, sample_shape=task.sample_shape,
-            spare_bytes=spare_bytes, threads=threads, speedups=speedups,
-        )  # fmt: skip
+            run=run,
+            seed=seed,
+            sample_shape=task.sample_shape,
+            spare_bytes=spare_bytes,
+            threads=threads,
+            speedups=speedups,
+        )
         workers = Workers(setup, further)
     try:
         learner = Learner(
-            run, task, batches, seed=seed, device=first, spare_bytes=spare_bytes,
-            quota=task.quota, workers=workers, speedups=speedups,
-        )  # fmt: skip
+            run,
+            task,
+            batches,
+            seed=seed,
+            device=first,
+            spare_bytes=spare_bytes,
+            quota=task.quota,
+            workers=workers,
+            speedups=speedups,
+        )
         if workers is not None:
             workers.wait_until_ready(learner.passes, required=wanted != ALL)
     except BaseException:

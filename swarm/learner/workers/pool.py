@@ -33,7 +33,8 @@ class Workers:
     """
 
     def __init__(self, setup: Setup, devices: Sequence[str]) -> None:
-        self._setup, self._devices = setup, list(devices)
+        self._setup = setup
+        self._devices = list(devices)
         self._team: Team | None = None
         self._shares = Shares(1)
         self._failures = Counter[str | None]()
@@ -79,7 +80,9 @@ class Workers:
 
     def close(self) -> None:
         """End the workers. The next batch starts new ones."""
-        team, self._team, self.active = self._team, None, ()
+        team = self._team
+        self._team = None
+        self.active = ()
         if team is not None:
             team.close()
 
@@ -88,12 +91,14 @@ class Workers:
         team = self._team = self._team or Team(self._setup, self._devices)
         if not team.is_connected and (waits or team.has_answered()):
             team.connect(own.hosted.device)
-            self.active, self._shares = tuple(self._devices), Shares(1 + len(self._devices))
+            self.active = tuple(self._devices)
+            self._shares = Shares(1 + len(self._devices))
             log.info("workers ready: devices=%s", ",".join(self.active))
         return team if team.is_connected else None
 
     def _together(self, team: Team, own: Passes, batch: Batch, gradient: bool) -> float:
-        costs, samples = batch.costs(), len(batch.x)
+        costs = batch.costs()
+        samples = len(batch.x)
         rows = self._shares.divide(costs)
         job = {"samples": samples, "gradient": gradient, "training": own.hosted.module.training}
         jobs = [job | {"share": batch_to_plain(batch.take(theirs))} for theirs in rows[1:]]
@@ -101,7 +106,8 @@ class Workers:
         started_s = time.perf_counter()
         with checking(team.has_answered):  # a failure is noticed at once, even in a long step
             loss = own.compute(batch.take(rows[0]), samples, gradient=gradient)
-        seconds, answers = time.perf_counter() - started_s, team.answers()
+        seconds = time.perf_counter() - started_s
+        answers = team.answers()
         if gradient:
             team.add_gradients(own.hosted.gradient())
             loads = [sum(costs[row] for row in share) for share in rows]

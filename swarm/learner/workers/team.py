@@ -128,7 +128,8 @@ class Team:
             self._group.broadcast(parameters)
 
         for worker in self._processes:
-            worker.answer, worker.progressed_s = None, time.monotonic()
+            worker.answer = None
+            worker.progressed_s = time.monotonic()
         self._watched(assign)
 
     def add_gradients(self, gradient: Tensor) -> None:

@@ -25,13 +25,15 @@ class Worker:
     _group: Group
 
     def __init__(self, channel: Channel, start: Message) -> None:
-        self._channel, self._start = channel, start
+        self._channel = channel
+        self._start = start
         self._passes = _load(Setup.from_plain(start["setup"]), find_device(start["device"]))
         torch.seed()  # for dropout masks of its own
         channel.send("ready")
 
     def handle(self, message: Message) -> None:
-        hosted, start = self._passes.hosted, self._start
+        hosted = self._passes.hosted
+        start = self._start
         match message["kind"]:
             case "connect":
                 folder = Path(start["folder"])
@@ -44,7 +46,8 @@ class Worker:
                 hosted.reset_gradient()
 
     def _compute(self, message: Message) -> None:
-        started_s, share = time.perf_counter(), batch_from_plain(message["share"])
+        started_s = time.perf_counter()
+        share = batch_from_plain(message["share"])
         self._passes.hosted.module.train(message["training"])
         loss = self._passes.compute(share, message["samples"], gradient=message["gradient"])
         self._channel.send("computed", loss=loss, seconds=time.perf_counter() - started_s)
@@ -54,9 +57,11 @@ def _load(setup: Setup, device: str) -> Passes:
     run = setup.run
     if setup.sample_shape is None:
         task = TextTask(run, None)
-        module, at_once = task.build(setup.seed), task.at_once
+        module = task.build(setup.seed)
+        at_once = task.at_once
     else:
-        module, at_once = build_whole(run.model, setup.sample_shape, setup.seed), None
+        module = build_whole(run.model, setup.sample_shape, setup.seed)
+        at_once = None
     hosted = HostedModule(module, NoOptimizer, device=device)
     loss = task.loss if setup.sample_shape is None else classification_loss
     acceleration = Acceleration(run, hosted, setup.speedups, setup.spare_bytes)

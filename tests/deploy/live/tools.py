@@ -18,8 +18,13 @@ TIMEOUT_S = 1800.0
 
 def attempt(*command, **options):
     return subprocess.run(
-        list(map(str, command)), capture_output=True, text=True, timeout=TIMEOUT_S, check=False, **options
-    )  # fmt: skip
+        list(map(str, command)),
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+        check=False,
+        **options,
+    )
 
 
 def run(*command, **options):

@@ -65,7 +65,14 @@ def test_a_long_run_has_batches_of_about_32k_tokens(sequences, length, batch):
         kind="huggingface", sha256="1" * 64, parameters=10**8, layers=3, width=64, vocabulary=300
     )
     text = new_tuned_run(
-        "long", DATA, [], model, has_weights=True, cores=2,
-        sequences=sequences, tokens=sequences * length, length=Length(passes=1),
-    )  # fmt: skip
+        "long",
+        DATA,
+        [],
+        model,
+        has_weights=True,
+        cores=2,
+        sequences=sequences,
+        tokens=sequences * length,
+        length=Length(passes=1),
+    )
     assert tomllib.loads(text)["training"]["batch"] == batch

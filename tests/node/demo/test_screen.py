@@ -15,12 +15,21 @@ VIEW = view(120)
 SCENE = PipelineCluster(
     (
         PipelineSnapshot(
-            name="n1", role="hosts, trains", fate="up", state="serving", stage=0, step=41, leading=True,
-            loss=2.345, held_out_loss=2.5, tokens_per_second=5310.4, members_by_stage=(2, 2, 1),
+            name="n1",
+            role="hosts, trains",
+            fate="up",
+            state="serving",
+            stage=0,
+            step=41,
+            leading=True,
+            loss=2.345,
+            held_out_loss=2.5,
+            tokens_per_second=5310.4,
+            members_by_stage=(2, 2, 1),
         ),
         PipelineSnapshot(name="n2", role="hosts, trains", fate="killed", state="killed", step=40),
     )
-)  # fmt: skip
+)
 
 
 class Terminal(io.StringIO):

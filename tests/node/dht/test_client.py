@@ -116,9 +116,12 @@ class PlayedLink:
                 return Met(greetings=tuple(greetings))
             case AskStatistics():
                 return Statistics(
-                    peers=played.dht_peers, records=0, record_bytes=0,
-                    refused_stores={"forged": 2}, refused_reads={},
-                )  # fmt: skip
+                    peers=played.dht_peers,
+                    records=0,
+                    record_bytes=0,
+                    refused_stores={"forged": 2},
+                    refused_reads={},
+                )
 
 
 Test = Callable[[Played, DhtDirectory], Awaitable[None]]

@@ -42,9 +42,18 @@ async def host(folder: Path, *, listen: str = "/ip4/127.0.0.1/tcp/0") -> AsyncIt
 async def answer(incoming: Incoming) -> Answer:
     assert incoming.hello.role == "visitor"
     status = PublicStatus(
-        software="0.1.0", state="serving", state_seconds=12.5, run=RunID(b"r" * 32),
-        run_name="demo", mode="pipeline", in_run=True, role="stage 1", step=41, peers=5, time_s=unix_s(),
-    )  # fmt: skip
+        software="0.1.0",
+        state="serving",
+        state_seconds=12.5,
+        run=RunID(b"r" * 32),
+        run_name="demo",
+        mode="pipeline",
+        in_run=True,
+        role="stage 1",
+        step=41,
+        peers=5,
+        time_s=unix_s(),
+    )
     return Answer(encode(status))
 
 

@@ -20,11 +20,15 @@ PIPELINE = run_from_plain(
 )
 HOSTS = tuple(
     Standing(
-        peer=peer, step=150, role=f"stage {stage}", keeps_state=True,
-        origin=PIPELINE.origin.digest, members=(ME, OTHER),
+        peer=peer,
+        step=150,
+        role=f"stage {stage}",
+        keeps_state=True,
+        origin=PIPELINE.origin.digest,
+        members=(ME, OTHER),
     )
     for stage, peer in enumerate((ME, OTHER))
-)  # fmt: skip
+)
 
 
 def draft(folder, chain, *standings, own_step=9, steps=600, said=None):
@@ -35,9 +39,14 @@ def draft(folder, chain, *standings, own_step=9, steps=600, said=None):
         return {"step": own_step}
 
     drafter = Drafter(
-        store=Store(folder, chain.original), chain=chain, daemon=daemon, me=ME,
-        members=frozenset(), say=(said if said is not None else []).append, standings=standings,
-    )  # fmt: skip
+        store=Store(folder, chain.original),
+        chain=chain,
+        daemon=daemon,
+        me=ME,
+        members=frozenset(),
+        say=(said if said is not None else []).append,
+        standings=standings,
+    )
     return drafter.draft(Request(length=NewLength(steps)))
 
 

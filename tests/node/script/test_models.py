@@ -104,9 +104,12 @@ def accumulated_clipped_and_scheduled(seed: int) -> Loop:
     adamw = torch.optim.AdamW(model.parameters(), lr=0.01, fused=True)
     schedule = torch.optim.lr_scheduler.OneCycleLR(adamw, max_lr=0.02, total_steps=1000)
     return Loop(
-        model, adamw, schedule.step, lambda: nn.utils.clip_grad_norm_(model.parameters(), 1.0),
+        model,
+        adamw,
+        schedule.step,
+        lambda: nn.utils.clip_grad_norm_(model.parameters(), 1.0),
         batches=3,
-    )  # fmt: skip
+    )
 
 
 def two_groups(seed: int) -> Loop:

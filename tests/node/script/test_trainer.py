@@ -43,9 +43,14 @@ class Counting(torch.utils.data.Dataset[Any]):
 def llama(seed: int) -> nn.Module:
     torch.manual_seed(seed)
     config = transformers.LlamaConfig(
-        vocab_size=32, hidden_size=16, intermediate_size=32, num_hidden_layers=2,
-        num_attention_heads=2, num_key_value_heads=1, max_position_embeddings=16,
-    )  # fmt: skip
+        vocab_size=32,
+        hidden_size=16,
+        intermediate_size=32,
+        num_hidden_layers=2,
+        num_attention_heads=2,
+        num_key_value_heads=1,
+        max_position_embeddings=16,
+    )
     model: nn.Module = transformers.LlamaForCausalLM(config)
     return model
 
@@ -54,10 +59,15 @@ def trainer(
     model: nn.Module, callback: Any, folder: Path, *more: Any, offset: int = 0, **options: Any
 ) -> Any:
     arguments = transformers.TrainingArguments(
-        output_dir=str(folder), per_device_train_batch_size=2, learning_rate=1e-2,
-        report_to=[], disable_tqdm=True, use_cpu=True, logging_steps=5,
+        output_dir=str(folder),
+        per_device_train_batch_size=2,
+        learning_rate=1e-2,
+        report_to=[],
+        disable_tqdm=True,
+        use_cpu=True,
+        logging_steps=5,
         **{"max_steps": STEPS, "save_strategy": "no"} | options,
-    )  # fmt: skip
+    )
     return transformers.Trainer(
         model, arguments, train_dataset=Counting(offset), callbacks=[callback, *more]
     )
@@ -142,9 +152,13 @@ def test_a_trainer_that_resumes_is_the_same_peer_and_goes_on_from_its_checkpoint
     for resumed in (False, True):
         callback = murmura.TrainerCallback(listen=("/ip4/127.0.0.1/tcp/0",))
         ours = trainer(
-            llama(1), callback, tmp_path / "out", max_steps=8 if resumed else 4,
-            save_strategy="steps", save_steps=4,
-        )  # fmt: skip
+            llama(1),
+            callback,
+            tmp_path / "out",
+            max_steps=8 if resumed else 4,
+            save_strategy="steps",
+            save_steps=4,
+        )
         ours.train(resume_from_checkpoint=resumed)
         status = callback.attached.status()
         seen.append((status["node"]["peer_id"], status["services"]["collective"]["steps_trained"]))

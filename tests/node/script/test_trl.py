@@ -64,9 +64,16 @@ def test_dpo_trainers_with_unseeded_adapters_train_together(tmp_path):
     base, built = make_folder(tmp_path / "model"), threading.Barrier(2)
     rows = [{"prompt": "Dear", "chosen": " friend", "rejected": " geese"}] * 16
     arguments = trl.DPOConfig(
-        tmp_path / "out", max_steps=8, per_device_train_batch_size=2, learning_rate=1e-2,
-        use_cpu=True, bf16=False, gradient_checkpointing=False, save_strategy="no", report_to=[],
-    )  # fmt: skip
+        tmp_path / "out",
+        max_steps=8,
+        per_device_train_batch_size=2,
+        learning_rate=1e-2,
+        use_cpu=True,
+        bf16=False,
+        gradient_checkpointing=False,
+        save_strategy="no",
+        report_to=[],
+    )
 
     def build(seed):
         whole = AutoModelForCausalLM.from_pretrained(base)

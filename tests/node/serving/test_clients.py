@@ -107,8 +107,11 @@ def test_the_harness_scores_a_served_model_as_it_scores_the_directory(folder, tm
         }
         subprocess.run(
             [sys.executable, "-m", "lm_eval", *command],
-            cwd=tmp_path, env=os.environ | offline, check=True, timeout=10 * PATIENCE_S,
-        )  # fmt: skip
+            cwd=tmp_path,
+            env=os.environ | offline,
+            check=True,
+            timeout=10 * PATIENCE_S,
+        )
         files = (next(tmp_path.glob(f"{kind}/*/samples_{name}_*")) for name in tasks)
         return [
             [json.loads(line)["filtered_resps"] for line in file.read_text().splitlines()]

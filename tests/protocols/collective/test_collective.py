@@ -285,9 +285,14 @@ def test_work_that_missed_the_last_round_is_averaged_with_those_who_have_none_le
 def test_a_run_that_was_over_is_over_as_soon_as_one_peer_is_back(trained: int, over: bool) -> None:
     fragment = Fragment(20, (b"b" * 16, b"a" * 16), trained=trained)
     core = Collective(
-        peer(0), SPECS[0], Schedule(1, 10, 20),
-        rng=random.Random(1), kept=True, step=20, fragments=[fragment],
-    )  # fmt: skip
+        peer(0),
+        SPECS[0],
+        Schedule(1, 10, 20),
+        rng=random.Random(1),
+        kept=True,
+        step=20,
+        fragments=[fragment],
+    )
     core.start(0.0)
     assert (core.finished, core.starting) == (over, not over)
 

@@ -17,7 +17,9 @@ TRANSFORMER = [
     *((f"layers.{i}.mlp.weight", 60) for i in range(6)),
     ("head.weight", 50),
 ]
-IN_ORDER = sorted(TRANSFORMER, key=lambda item: (item[0] != "embedding.weight", item[0] == "head.weight", item[0]))  # fmt: skip
+IN_ORDER = sorted(
+    TRANSFORMER, key=lambda item: (item[0] != "embedding.weight", item[0] == "head.weight", item[0])
+)
 
 
 def test_strided_takes_every_nth_layer_and_deals_out_the_rest() -> None:

@@ -21,9 +21,14 @@ def test_it_continues_after_its_last_batch(done, steps):
     share = Share(name=member_name(OWN), batch=8, target=40, start=100, count=40)
     plan = Plan(version=15, done=done, cursor=140, shares=(share,))
     core = AdaptiveCollective(
-        OWN, CollectiveSpec(recipe="pretraining"), Budget(100, 8, RECIPES["pretraining"]),
-        rng=random.Random(0), founds=False, kept=True,
-        step=10 + steps, fragments=[Fragment(version=10, trained=steps, plan=plan)],
-    )  # fmt: skip
+        OWN,
+        CollectiveSpec(recipe="pretraining"),
+        Budget(100, 8, RECIPES["pretraining"]),
+        rng=random.Random(0),
+        founds=False,
+        kept=True,
+        step=10 + steps,
+        fragments=[Fragment(version=10, trained=steps, plan=plan)],
+    )
     assert core.workload.samples == 8 * steps
     assert core.workload.assigned == (range(100 + 8 * steps, 140),)

@@ -47,9 +47,15 @@ class Driven:
     ) -> None:
         self.layout = layout
         self.core = Gossip(
-            peer(0), spec or GossipSpec(), layout,
-            seed=7, epoch=1, rng=random.Random(1), steps=steps, founds=founds,
-        )  # fmt: skip
+            peer(0),
+            spec or GossipSpec(),
+            layout,
+            seed=7,
+            epoch=1,
+            rng=random.Random(1),
+            steps=steps,
+            founds=founds,
+        )
         self.now_s = 0.0
         self.log: list[GossipEffect] = []
         self._handle = 0
@@ -102,9 +108,14 @@ class Driven:
         push = Push(epoch, sequence, part, layout or self.layout.digest, trained=1, averages=0)
         size = self.layout.part_elements[min(part, len(self.layout.part_elements) - 1)]
         event = ModelArrived(
-            self.now_s, sender, push, self._handle,
-            elements if elements is not None else size, dtype_right, finite,
-        )  # fmt: skip
+            self.now_s,
+            sender,
+            push,
+            self._handle,
+            elements if elements is not None else size,
+            dtype_right,
+            finite,
+        )
         effects = self.feed(event)
         answers = [effect for effect in effects if isinstance(effect, AnswerPush)]
         assert [answer.handle for answer in answers] == [self._handle]

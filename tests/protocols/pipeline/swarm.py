@@ -78,9 +78,13 @@ class Swarm:
         """Give a peer a new, empty ledger: what a restarted process has."""
         before = self.ledgers[peer]
         self.ledgers[peer] = Ledger(
-            peer, before.incarnation + 1, self.settings, random.Random(99), holds=holds,
+            peer,
+            before.incarnation + 1,
+            self.settings,
+            random.Random(99),
+            holds=holds,
             now_s=self.now_s,
-        )  # fmt: skip
+        )
         self.contacts()
 
     def handle(self, peer: PeerID, event: Event) -> None:

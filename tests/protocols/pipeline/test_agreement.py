@@ -208,10 +208,14 @@ def test_a_member_accepts_no_step_that_it_has_not_reduced() -> None:
     swarm.count(swarm.ids[0], ALL)
     record = newest(swarm, swarm.ids[0])
     forged = dataclasses.replace(
-        record, index=record.index + 1, step=1, reduced_at=Ballot(0, record.lead),
-        previous=record.digest(), tallies=(MemberTally(swarm.ids[0], b"\x0f"),),
+        record,
+        index=record.index + 1,
+        step=1,
+        reduced_at=Ballot(0, record.lead),
+        previous=record.digest(),
+        tallies=(MemberTally(swarm.ids[0], b"\x0f"),),
         stages=(),
-    )  # fmt: skip
+    )
     swarm.cast(record.lead, swarm.ids[1], Accept(forged.index, Ballot(0, record.lead), forged))
     refused = swarm.sent(swarm.ids[1], Refused)[-1]
     assert isinstance(refused, Refused)
@@ -225,10 +229,16 @@ def test_a_step_committed_without_a_member_s_gradient_is_not_applied_there(let_g
     leader, peer = swarm.ids
     record = newest(swarm, peer)
     step = dataclasses.replace(
-        record, index=record.index + 1, step=1, reduced_at=Ballot(0, leader), previous=record.digest(),
-        tallies=(MemberTally(leader, b"\x0f"),), stages=(StageCommit(bytes(32), 1.0),),
-        members=record.members[:1] if let_go else record.members, let_go=(peer,) * let_go,
-    )  # fmt: skip
+        record,
+        index=record.index + 1,
+        step=1,
+        reduced_at=Ballot(0, leader),
+        previous=record.digest(),
+        tallies=(MemberTally(leader, b"\x0f"),),
+        stages=(StageCommit(bytes(32), 1.0),),
+        members=record.members[:1] if let_go else record.members,
+        let_go=(peer,) * let_go,
+    )
     swarm.cast(leader, peer, Records((step,), step.index))
     (expelled,) = swarm.did(peer, Expelled)
     assert expelled == Expelled(

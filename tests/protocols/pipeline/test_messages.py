@@ -42,10 +42,18 @@ BALLOT = Ballot(3, PEER)
 HASH = bytes(range(32))
 REPORT = TallyReport(4, 2, b"\x0f", synced=False, leaving=True, broken=True)
 RECORD = Record(
-    index=5, epoch=1, step=2, lead=PEER, members=members((0, 1)), reduced_at=BALLOT,
-    tallies=(MemberTally(PEER, b"\x0f"),), stages=(StageCommit(HASH, 2.5, HASH),),
-    loss=1.5, held_out_loss=2.5, previous=HASH,
-)  # fmt: skip
+    index=5,
+    epoch=1,
+    step=2,
+    lead=PEER,
+    members=members((0, 1)),
+    reduced_at=BALLOT,
+    tallies=(MemberTally(PEER, b"\x0f"),),
+    stages=(StageCommit(HASH, 2.5, HASH),),
+    loss=1.5,
+    held_out_loss=2.5,
+    previous=HASH,
+)
 
 MESSAGES: list[Message] = [
     Heartbeat(4, HASH, BALLOT, pace=8, stay=True),
@@ -90,10 +98,17 @@ def decode_or_blame(data: Any) -> None:
 
 
 plain_data = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=8) | st.binary(max_size=40),
-    lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text(max_size=8), inner, max_size=4),
+    st.none()
+    | st.booleans()
+    | st.integers()
+    | st.floats()
+    | st.text(max_size=8)
+    | st.binary(max_size=40),
+    lambda inner: (
+        st.lists(inner, max_size=4) | st.dictionaries(st.text(max_size=8), inner, max_size=4)
+    ),
     max_leaves=12,
-)  # fmt: skip
+)
 
 
 @given(plain_data)

@@ -87,9 +87,14 @@ class World:
                 disk = self._waits_as(peer, next(self._lives))
             assert disk.incarnation is not None
             self.cores[peer] = Restart(
-                peer, disk.incarnation, self._settings, disk, random.Random(1),
-                now_s=self.now_s, new_epoch=new_epoch,
-            )  # fmt: skip
+                peer,
+                disk.incarnation,
+                self._settings,
+                disk,
+                random.Random(1),
+                now_s=self.now_s,
+                new_epoch=new_epoch,
+            )
             self.begun.pop(peer, None)
 
     def gone(self, *numbers: int) -> None:
@@ -420,9 +425,11 @@ def test_who_may_have_the_rest_of_a_newer_step_is_waited_for_longer() -> None:
 def test_a_former_member_takes_nobody_out_of_a_longer_history() -> None:
     """It went on by itself, on an operator's word, while the others did, too."""
     alone = dataclasses.replace(
-        record(130, members=1, index=9000, term=WORD), lead=IDS[3],
-        members=(Member(IDS[3], 8, 0, 0),), forks=(Fork(epoch=WORD, after=0, step=110),),
-    )  # fmt: skip
+        record(130, members=1, index=9000, term=WORD),
+        lead=IDS[3],
+        members=(Member(IDS[3], 8, 0, 0),),
+        forks=(Fork(epoch=WORD, after=0, step=110),),
+    )
     disk = Disk(newest=record(members=3), claims=(offer(0, 120),), others=(IDS[3],))
     core = Restart(IDS[0], 1, SETTINGS, disk, random.Random(1), now_s=0.0)
     for message in (Running(alone), Decided(alone), Back(8, alone, ())):
@@ -433,9 +440,11 @@ def test_a_former_member_takes_nobody_out_of_a_longer_history() -> None:
 
 def test_who_cannot_go_on_without_a_former_member_follows_it() -> None:
     alone = dataclasses.replace(
-        record(130, members=1, index=9000, term=WORD), lead=IDS[1],
-        members=(Member(IDS[1], 8, 0, 0),), forks=(Fork(epoch=WORD, after=0, step=110),),
-    )  # fmt: skip
+        record(130, members=1, index=9000, term=WORD),
+        lead=IDS[1],
+        members=(Member(IDS[1], 8, 0, 0),),
+        forks=(Fork(epoch=WORD, after=0, step=110),),
+    )
     disk = Disk(newest=record(members=1), claims=(offer(0, 120),), others=(IDS[1],))
     core = Restart(IDS[0], 1, SETTINGS, disk, random.Random(1), now_s=0.0)
     core.handle(Tick(0.0))

@@ -70,10 +70,14 @@ def step_record(tallies: dict[int, int], stages: tuple[int, ...] = (0, 0, 1)) ->
     """Return a record in which member i counted tallies[i]."""
     peers = peer_ids(len(stages))
     return Record(
-        index=4, step=2, lead=peers[0], members=members(stages), reduced_at=Ballot(0, peers[0]),
+        index=4,
+        step=2,
+        lead=peers[0],
+        members=members(stages),
+        reduced_at=Ballot(0, peers[0]),
         tallies=tuple(MemberTally(peers[i], pack_ids(ids)) for i, ids in tallies.items()),
         stages=(StageCommit(ZERO, 1.0), StageCommit(ZERO, 1.0)),
-    )  # fmt: skip
+    )
 
 
 def problem_with(record: Record) -> str | None:

@@ -23,10 +23,14 @@ def card(signer, version=1, *, withdrawn=False, run=RUN):
 
 def catalog(*cards, experts_max=4, banned=(), expelled=()):
     return Catalog(
-        RUN, ME.peer_id, verify_signature,
-        experts_max=experts_max, excludes=banned.__contains__, cards=cards,
+        RUN,
+        ME.peer_id,
+        verify_signature,
+        experts_max=experts_max,
+        excludes=banned.__contains__,
+        cards=cards,
         is_expelled=expelled.__contains__,
-    )  # fmt: skip
+    )
 
 
 def test_an_update_replaces_an_expert_only_once_it_is_stored():

@@ -52,9 +52,13 @@ class Group:
 
     def committed(self, member: int, round_: int, *, face: int = 0) -> Committed:
         commitment = Commitment(
-            round_id=digest("round", round_), exchange=1, group=group_digest(self.members), steps=4,
-            chunks=digest(member, face), secret=digest(digest("secret", member, round_)),
-        )  # fmt: skip
+            round_id=digest("round", round_),
+            exchange=1,
+            group=group_digest(self.members),
+            steps=4,
+            chunks=digest(member, face),
+            secret=digest(digest("secret", member, round_)),
+        )
         word = sign(self.signers[member], RUN, commitment.place, commitment.said)
         return Committed(commitment, word.signature)
 

@@ -37,6 +37,10 @@ _EXCUSED: Final = {
 """Name of a branch -> why no seed can take it."""
 
 MEASURED: Final = Measured(
-    {f"murmura.protocols.averaging.{path.stem}": path for path in sorted(_AVERAGING.glob("*.py")) if path.stem not in _SHELL_ONLY},
+    {
+        f"murmura.protocols.averaging.{path.stem}": path
+        for path in sorted(_AVERAGING.glob("*.py"))
+        if path.stem not in _SHELL_ONLY
+    },
     _EXCUSED,
-)  # fmt: skip
+)

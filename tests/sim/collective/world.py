@@ -151,11 +151,18 @@ class World:
     ) -> Node:  # fmt: skip
         who = peer(number)
         core = (SampledCollective if self.budget else Collective)(
-            who, self.spec, self.budget or self.schedule,
-            rng=random.Random(self._rng.random()), founds=founds, kept=fragments is not None,
-            step=step, fragments=fragments, halts=True, has_begun=lambda: self.has_begun,
+            who,
+            self.spec,
+            self.budget or self.schedule,
+            rng=random.Random(self._rng.random()),
+            founds=founds,
+            kept=fragments is not None,
+            step=step,
+            fragments=fragments,
+            halts=True,
+            has_begun=lambda: self.has_begun,
             **({"is_streamed": True} if self.is_streamed else {}),
-        )  # fmt: skip
+        )
         node = Node(core, step_s, exchange_s, work or [Counter() for _ in core.fragments])
         self.nodes[who] = node
         self._perform(who, core.start(self.now_s))

@@ -20,7 +20,9 @@ from tests.sim.engine.faults import Faults
 from tests.sim.engine.world import World
 
 ROOM: Final = Path(__file__).parents[1]
-MODES: Final = tuple(sorted(path.parent.name for path in ROOM.glob("*/subject.py") if path.parent.name != "engine"))  # fmt: skip
+MODES: Final = tuple(
+    sorted(path.parent.name for path in ROOM.glob("*/subject.py") if path.parent.name != "engine")
+)
 DEFAULT: Final = "pipeline"
 
 

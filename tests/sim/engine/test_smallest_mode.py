@@ -122,17 +122,27 @@ def draw(
     seed: int, *, detailed: bool = False, checkers: Sequence[type[Checker]] = ()
 ) -> LargestWorld:
     world = LargestWorld(
-        seed, Faults.draw(seed), scale=1.0, delay_s=0.01, announce_s=5.0, detailed=detailed,
+        seed,
+        Faults.draw(seed),
+        scale=1.0,
+        delay_s=0.01,
+        announce_s=5.0,
+        detailed=detailed,
         checkers=checkers,
-    )  # fmt: skip
+    )
     world.populate(random.Random(seed).randint(2, 8))
     return world
 
 
 SUBJECT = Subject(
-    mode="largest", unit="peers", draw=draw, faults=Faults, checkers=(NeverLess, AllKnow),
-    safety_s=30.0, liveness_s=60.0,
-)  # fmt: skip
+    mode="largest",
+    unit="peers",
+    draw=draw,
+    faults=Faults,
+    checkers=(NeverLess, AllKnow),
+    safety_s=30.0,
+    liveness_s=60.0,
+)
 
 
 def _run_all() -> list[World[Any]]:

@@ -236,9 +236,14 @@ class GossipPeer(SimPeer):
         if status is None or self.snapshot is None:
             return ModelOffer(0, 0, digest, 0, 0, b"", b"")
         return ModelOffer(
-            status.epoch, status.sequence, digest, status.trained, status.averages,
-            root_of(self.snapshot), b"s" * 64,
-        )  # fmt: skip
+            status.epoch,
+            status.sequence,
+            digest,
+            status.trained,
+            status.averages,
+            root_of(self.snapshot),
+            b"s" * 64,
+        )
 
 
 def root_of(snapshot: tuple[int, int]) -> bytes:

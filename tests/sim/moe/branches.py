@@ -33,6 +33,10 @@ _EXCUSED: Final = {
 """Name of a branch -> why no seed can take it."""
 
 MEASURED: Final = Measured(
-    {f"murmura.protocols.moe.{path.stem}": path for path in sorted(_CORES.glob("*.py")) if path.stem not in _SHELL_ONLY},
+    {
+        f"murmura.protocols.moe.{path.stem}": path
+        for path in sorted(_CORES.glob("*.py"))
+        if path.stem not in _SHELL_ONLY
+    },
     _EXCUSED,
-)  # fmt: skip
+)

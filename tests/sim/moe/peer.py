@@ -626,9 +626,12 @@ class MoePeer(SimPeer):
         if call.version is not None:
             staleness_max = self.world.staleness_max
             verdict = judge_gradient(
-                expert.epoch, expert.version, asked_generation=call.epoch,
-                asked_version=call.version, staleness_max=staleness_max,
-            )  # fmt: skip
+                expert.epoch,
+                expert.version,
+                asked_generation=call.epoch,
+                asked_version=call.version,
+                staleness_max=staleness_max,
+            )
         if verdict != "taken":
             call.answer(verdict)
         elif self.compute.full or self.happens(self.world.busy):

@@ -53,9 +53,7 @@ class ReplicaShell:
     def __init__(self, peer: MoePeer) -> None:
         world = peer.world
         self._peer = peer
-        self.core = Replicas(
-            peer.peer_id, world.replicas, popular=0.5, average_s=world.scaled(2.0)
-        )  # fmt: skip
+        self.core = Replicas(peer.peer_id, world.replicas, popular=0.5, average_s=world.scaled(2.0))
         self.serving: dict[ExpertUID, HostedExpert] = {}
         self.named: dict[ExpertUID, tuple[PeerID, ...]] = {}
         self._replies: dict[ExpertUID, Callable[[Any], None]] = {}

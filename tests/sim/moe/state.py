@@ -58,9 +58,7 @@ def sign(peer: PeerID) -> bytes:
 
 
 def offer_of(state: State, host: PeerID) -> SnapshotOffer:
-    return SnapshotOffer(
-        str(state.uid), state.epoch, state.version, state.root, host, sign(host)
-    )  # fmt: skip
+    return SnapshotOffer(str(state.uid), state.epoch, state.version, state.root, host, sign(host))
 
 
 def is_signed(offer: SnapshotOffer) -> bool:

@@ -55,7 +55,7 @@ class Search:
         seconds = peer.now_s - self._began_s
         peer.note(
             SearchEnded(self._grid, self._scores, peer.world.beam, step.uids, seconds, in_time)
-        )  # fmt: skip
+        )
         self._done(step.uids)
 
 

@@ -87,6 +87,10 @@ _EXCUSED: Final = {
 """Name of a branch -> why no seed can take it."""
 
 MEASURED: Final = Measured(
-    {f"murmura.protocols.pipeline.{path.stem}": path for path in sorted(_CORES.glob("*.py")) if path.stem not in (*_SHELL_ONLY, *_FROM_DISK)},
+    {
+        f"murmura.protocols.pipeline.{path.stem}": path
+        for path in sorted(_CORES.glob("*.py"))
+        if path.stem not in (*_SHELL_ONLY, *_FROM_DISK)
+    },
     _EXCUSED,
-)  # fmt: skip
+)

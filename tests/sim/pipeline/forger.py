@@ -98,9 +98,12 @@ class Forger:
     def _view_record(self, record: Record) -> Record:
         """A record that could follow."""
         return Record(
-            index=record.index + 1, step=record.step, lead=record.members[0].peer,
-            members=record.members, previous=record.digest(),
-        )  # fmt: skip
+            index=record.index + 1,
+            step=record.step,
+            lead=record.members[0].peer,
+            members=record.members,
+            previous=record.digest(),
+        )
 
     def _rewritten(self, record: Record) -> Record:
         """A record of another history."""
@@ -155,9 +158,12 @@ class Forger:
             )
         )
         return dataclasses.replace(
-            self._view_record(record), step=record.step + 1, tallies=tallies,
-            reduced_at=Ballot(1, self._peer.peer_id), stages=(StageCommit(_ZERO, 1.0),) * stages,
-        )  # fmt: skip
+            self._view_record(record),
+            step=record.step + 1,
+            tallies=tallies,
+            reduced_at=Ballot(1, self._peer.peer_id),
+            stages=(StageCommit(_ZERO, 1.0),) * stages,
+        )
 
 
 def _peer_of(member: Member) -> PeerID:

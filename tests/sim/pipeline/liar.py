@@ -170,11 +170,17 @@ class RogueTrainer:
         last = member.stage == world.settings.stages - 1
         count = self._rng.random() < 0.9  # what is not to be counted needs no lease
         ask = AskStage(
-            0, member.peer, "loss" if last else "backward", record.step + 1,
-            self._microbatch(victim), member.stage, count=count,
+            0,
+            member.peer,
+            "loss" if last else "backward",
+            record.step + 1,
+            self._microbatch(victim),
+            member.stage,
+            count=count,
             attempt=Attempt(generation, self._rng.randrange(8)),
-            grant=self._grant(record, generation), deadline_s=1.0,
-        )  # fmt: skip
+            grant=self._grant(record, generation),
+            deadline_s=1.0,
+        )
         victim.stage.serve(ask, _Unheard(self.peer_id))
 
     def _grant(self, record: Record, generation: int) -> Grant:

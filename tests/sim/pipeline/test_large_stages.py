@@ -18,9 +18,15 @@ from tests.sim.pipeline.peer import PipelinePeer
 from tests.sim.pipeline.world import PipelineWorld
 
 SETTINGS = LedgerSettings(
-    stages=3, microbatches=4, steps=100_000, reduce_s=3.0, lease_s=10.0, rebalance_s=20.0,
-    reduce_bytes_max=20 * RATE_MIN, work_s_max=10.0,
-)  # fmt: skip
+    stages=3,
+    microbatches=4,
+    steps=100_000,
+    reduce_s=3.0,
+    lease_s=10.0,
+    rebalance_s=20.0,
+    reduce_bytes_max=20 * RATE_MIN,
+    work_s_max=10.0,
+)
 
 
 class LimitedPeer(PipelinePeer):

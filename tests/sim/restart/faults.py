@@ -153,9 +153,13 @@ class RestartInjector(Injector):
         member = Member(liar, 1, 0, ours.index)
         fork = Fork(epoch=begun_alone(0, rng), after=0, step=1, absent=(peer.peer_id,))
         record = Record(
-            index=ours.index + 9, epoch=fork.epoch, forks=(fork,), step=ours.step + 1000, lead=liar,
+            index=ours.index + 9,
+            epoch=fork.epoch,
+            forks=(fork,),
+            step=ours.step + 1000,
+            lead=liar,
             members=(member,),
-        )  # fmt: skip
+        )
         world.log(f"{liar.short} claims to be far ahead: {peer.name}")
         world.forge(liar, peer.peer_id, Running(record))
 

@@ -206,9 +206,12 @@ class RestartPeer(SimPeer):
                     self.world.cast(self, source, Running(self.running))
             elif isinstance(message, Running) and self.merge is not None:
                 told = self.merge.told(
-                    self.now_s, self.running, source, message.record,
+                    self.now_s,
+                    self.running,
+                    source,
+                    message.record,
                     majority=self.world.goes_on_at(self),
-                )  # fmt: skip
+                )
                 self.perform(told)
         elif self.core is not None:
             self.drive(self.core, Heard(self.now_s, source, message))

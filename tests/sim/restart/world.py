@@ -57,9 +57,14 @@ class RestartWorld(World[RestartPeer]):
         checkers: Sequence[type[Checker]],
     ) -> None:
         super().__init__(
-            seed, faults, scale=scale, delay_s=delay_s, announce_s=20.0, detailed=detailed,
+            seed,
+            faults,
+            scale=scale,
+            delay_s=delay_s,
+            announce_s=20.0,
+            detailed=detailed,
             checkers=checkers,
-        )  # fmt: skip
+        )
         self.stages = stages
         self.every = every
         self.settings = LedgerSettings(
@@ -262,9 +267,17 @@ class RestartWorld(World[RestartPeer]):
         ballot = Ballot(1, head.lead)
         commits = tuple(StageCommit(bytes([stage]) * 32, 1.0) for stage in range(self.stages))
         return Record(
-            index=head.index + 1, epoch=head.epoch, forks=head.forks, began=head.began, step=head.step + 1, lead=head.lead,
-            members=head.members, reduced_at=ballot, stages=commits, previous=head.digest(),
-        )  # fmt: skip
+            index=head.index + 1,
+            epoch=head.epoch,
+            forks=head.forks,
+            began=head.began,
+            step=head.step + 1,
+            lead=head.lead,
+            members=head.members,
+            reduced_at=ballot,
+            stages=commits,
+            previous=head.digest(),
+        )
 
     def _changed_members(self, head: Record, there: Sequence[RestartPeer]) -> Record | None:
         """Give up the silent, let go those that leave, take in who wants in; None when nobody comes or goes."""
@@ -293,9 +306,16 @@ class RestartWorld(World[RestartPeer]):
         able = [m.peer for m in members if m.peer in here] or [m.peer for m in members]
         leader = head.lead if head.lead in able or not able else able[0]
         return Record(
-            index=index, epoch=head.epoch, forks=head.forks, began=head.began, step=head.step, lead=leader, members=members,
-            let_go=tuple(sorted(let_go)), previous=head.digest(),
-        )  # fmt: skip
+            index=index,
+            epoch=head.epoch,
+            forks=head.forks,
+            began=head.began,
+            step=head.step,
+            lead=leader,
+            members=members,
+            let_go=tuple(sorted(let_go)),
+            previous=head.digest(),
+        )
 
     def _may_go(
         self, head: Record, leaving: Sequence[Member], kept: Sequence[Member]

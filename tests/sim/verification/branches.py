@@ -21,6 +21,9 @@ _EXCUSED: Final = {
 """Name of a branch -> why no seed can take it."""
 
 MEASURED: Final = Measured(
-    {f"murmura.protocols.verification.{name}": _VERIFICATION / f"{name}.py" for name in ("audit", "selection")},
+    {
+        f"murmura.protocols.verification.{name}": _VERIFICATION / f"{name}.py"
+        for name in ("audit", "selection")
+    },
     _EXCUSED,
-)  # fmt: skip
+)

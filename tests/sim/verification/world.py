@@ -54,9 +54,14 @@ class VerificationWorld(World[AuditingPeer]):
         checkers: Sequence[type[Checker]] = ALL,
     ) -> None:
         super().__init__(
-            seed, faults, scale=1.0, delay_s=delay_s, announce_s=20.0, detailed=detailed,
+            seed,
+            faults,
+            scale=1.0,
+            delay_s=delay_s,
+            announce_s=20.0,
+            detailed=detailed,
             checkers=checkers,
-        )  # fmt: skip
+        )
         self.validators = validators
         self.exchange_s = exchange_s
         self._missed_ends = faults.missed_ends

@@ -73,9 +73,13 @@ class Group:
         caller = Caller(host, hello=Hello(run=RUN), guard=guard, limits=LIMITS)
         committer = self.notary_of(signer, caller, codec) if self.notary_of is not None else None
         averager = Averager(
-            host.peer_id, caller, codec, rng=random.Random(len(self.nodes)), committer=committer,
+            host.peer_id,
+            caller,
+            codec,
+            rng=random.Random(len(self.nodes)),
+            committer=committer,
             **self.options,
-        )  # fmt: skip
+        )
         caller.on_unreachable = averager.lost
         endpoints = Endpoints(host, RUN, run_key=None, guard=guard, rates=Rates(), limits=LIMITS)
         node = Node(host, averager, caller, guard, endpoints)

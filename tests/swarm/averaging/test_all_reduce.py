@@ -520,9 +520,12 @@ def test_numbers_for_a_round_of_the_past_or_of_others_are_refused() -> None:
             for call in (ChunkCall(round_id, 1, 0), MeanCall(round_id, 9, 0, 0)):
                 with pytest.raises(CallError):
                     await stranger.caller.call(
-                        victim.peer_id, AVERAGING_SERVICE, encode_call(call),
-                        (to_wire(torch.ones(3)),), deadline_s=5.0,
-                    )  # fmt: skip
+                        victim.peer_id,
+                        AVERAGING_SERVICE,
+                        encode_call(call),
+                        (to_wire(torch.ones(3)),),
+                        deadline_s=5.0,
+                    )
 
     play(3, script)
 

@@ -23,9 +23,14 @@ def chunks_of(version):
 def add(rounds, *versions):
     for version in versions:
         past = PastRound(
-            version=version, line=bytes([version]), members=(b"m",), shards=(2000,),
-            digest=UNHASHED, rates=None, plan=None,
-        )  # fmt: skip
+            version=version,
+            line=bytes([version]),
+            members=(b"m",),
+            shards=(2000,),
+            digest=UNHASHED,
+            rates=None,
+            plan=None,
+        )
         rounds.add(bytes([version - 1]), KeptRound(past, chunks_of(version)))
         trio.run(rounds.trim)
     return {kept.past.version: kept.is_spooled for kept in rounds.rounds.values()}

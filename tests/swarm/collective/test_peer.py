@@ -133,11 +133,21 @@ class Scene:
         host = self.network.join(signer.peer_id)
         shared: dict[str, Any] = {"run_key": None, "guard": guard, "rates": Rates()}
         context = RunContext(
-            run=RUN, signer=signer, verify=verify_signature, host=host, directory=None,  # type: ignore[arg-type]
-            options=NodeOptions(), founding=lambda: None, folder=self.folder, lifecycle=None,  # type: ignore[arg-type]
+            run=RUN,
+            signer=signer,
+            verify=verify_signature,
+            host=host,
+            directory=None,  # type: ignore[arg-type]
+            options=NodeOptions(),
+            founding=lambda: None,
+            folder=self.folder,
+            lifecycle=None,  # type: ignore[arg-type]
             checkpoints=None,  # type: ignore[arg-type]
-            refuses_work=lambda: None, rng=random.Random(seed), unix_s=lambda: 1e9, **shared,
-        )  # fmt: skip
+            refuses_work=lambda: None,
+            rng=random.Random(seed),
+            unix_s=lambda: 1e9,
+            **shared,
+        )
         limits: dict[str, Any] = {"limits": Limits(body_bytes_max=1 << 24)}
         looks: list[Evaluation] = []
         async with open_resources(host, RUN.run_id, **shared, **limits) as resources:
@@ -157,14 +167,21 @@ class Scene:
                 return Faulty(*arguments, spec=spec, rng=rng)
 
             peer = open_peer(
-                context, resources, dataclasses.replace(parts_around(replica), averager=averager),
-                founds=founds, kept=False, run_batch=step,
+                context,
+                resources,
+                dataclasses.replace(parts_around(replica), averager=averager),
+                founds=founds,
+                kept=False,
+                run_batch=step,
                 hooks=CollectiveHooks(
-                    trained=_ignore, evaluated=looks.append, averaged=trio.lowlevel.checkpoint,
+                    trained=_ignore,
+                    evaluated=looks.append,
+                    averaged=trio.lowlevel.checkpoint,
                     finished=trio.lowlevel.checkpoint,
-                    look=lambda: None, left=lambda: None,
+                    look=lambda: None,
+                    left=lambda: None,
                 ),
-            )  # fmt: skip
+            )
             async with trio.open_nursery() as nursery:
                 await nursery.start(peer.run)
                 await Endpoints(host, RUN.run_id, **shared, **limits).open(peer.wire())

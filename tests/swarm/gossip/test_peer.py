@@ -75,9 +75,13 @@ class Scene:
     def push(self, **changes: Any) -> Push:
         self.sequence += 1
         push = Push(
-            epoch=1, sequence=self.sequence, part=0, layout=self.models.layout.digest,
-            trained=1, averages=0,
-        )  # fmt: skip
+            epoch=1,
+            sequence=self.sequence,
+            part=0,
+            layout=self.models.layout.digest,
+            trained=1,
+            averages=0,
+        )
         return dataclasses.replace(push, **changes)
 
     def model(self) -> Tensor:
@@ -85,9 +89,12 @@ class Scene:
 
     async def verdict(self, push: Push, *bodies: Tensor) -> str:
         answer = await self.caller.call(
-            self.own, GOSSIP_SERVICE, encode_message(push), [to_wire(body) for body in bodies],
+            self.own,
+            GOSSIP_SERVICE,
+            encode_message(push),
+            [to_wire(body) for body in bodies],
             deadline_s=10.0,
-        )  # fmt: skip
+        )
         told = decode_message_untrusted(answer.message)
         assert isinstance(told, PushAnswer)
         return told.verdict
@@ -105,11 +112,21 @@ async def open_scene(tmp_path: Path, *, known: bool = True) -> AsyncIterator[Sce
         host, stranger = network.join(own.peer_id), network.join(other.peer_id)
         shared: dict[str, Any] = {"run_key": None, "guard": guard, "rates": Rates()}
         context = RunContext(
-            run=RUN, signer=own, verify=verify_signature, host=host, directory=None,  # type: ignore[arg-type]
-            options=NodeOptions(), founding=lambda: None, folder=tmp_path, lifecycle=None,  # type: ignore[arg-type]
+            run=RUN,
+            signer=own,
+            verify=verify_signature,
+            host=host,
+            directory=None,  # type: ignore[arg-type]
+            options=NodeOptions(),
+            founding=lambda: None,
+            folder=tmp_path,
+            lifecycle=None,  # type: ignore[arg-type]
             checkpoints=None,  # type: ignore[arg-type]
-            refuses_work=lambda: None, rng=random.Random(0), unix_s=lambda: 1e9, **shared,
-        )  # fmt: skip
+            refuses_work=lambda: None,
+            rng=random.Random(0),
+            unix_s=lambda: 1e9,
+            **shared,
+        )
         limits: dict[str, Any] = {"limits": Limits()}
         async with open_resources(host, RUN.run_id, **shared, **limits) as resources:
             learner = await resources.compute.run_own(
@@ -117,13 +134,21 @@ async def open_scene(tmp_path: Path, *, known: bool = True) -> AsyncIterator[Sce
             )
             models = Models(learner, RUN.settings(GossipSpec))
             peer = GossipPeer(
-                context, resources, models, epoch=1, founds=True,
+                context,
+                resources,
+                models,
+                epoch=1,
+                founds=True,
                 hooks=GossipHooks(
-                    trained=lambda trained, evaluation: None, evaluated=lambda evaluation: None,
-                    averaged=lambda averaging: None, rolled_back=lambda: None,
-                    stepped=trio.lowlevel.checkpoint, look=lambda: None, left=lambda: None,
+                    trained=lambda trained, evaluation: None,
+                    evaluated=lambda evaluation: None,
+                    averaged=lambda averaging: None,
+                    rolled_back=lambda: None,
+                    stepped=trio.lowlevel.checkpoint,
+                    look=lambda: None,
+                    left=lambda: None,
                 ),
-            )  # fmt: skip
+            )
             await nursery.start(peer.run)
             await Endpoints(host, RUN.run_id, **shared, **limits).open(peer.wire())
             if known:

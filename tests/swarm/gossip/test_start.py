@@ -73,9 +73,14 @@ def trained(seed: int = 9) -> Mapping[str, Tensor]:
 def write_old(runs: Path, seed: int = 9) -> StartSpec:
     """Write that peer's checkpoint below `runs`; return the start that names it."""
     written = write_checkpoint(
-        runs / str(RUN.run_id) / FOLDER, RUN.run_id, MODEL, TRAINED, trained(seed),
-        PartFacts(epoch=1_790_000_000_000), now_unix_s=1.0,
-    )  # fmt: skip
+        runs / str(RUN.run_id) / FOLDER,
+        RUN.run_id,
+        MODEL,
+        TRAINED,
+        trained(seed),
+        PartFacts(epoch=1_790_000_000_000),
+        now_unix_s=1.0,
+    )
     files = {MODEL: written.manifest.sha256}
     return StartSpec(run=str(RUN.run_id), step=TRAINED, sha256=start_digest(files))
 
@@ -124,12 +129,21 @@ async def open_node(
         return number == 1
 
     context = RunContext(
-        run=run, signer=signer, verify=verify_signature, host=host, directory=dht.directory(signer),
-        options=NodeOptions(), founding=founding, folder=runs / str(run.run_id),
+        run=run,
+        signer=signer,
+        verify=verify_signature,
+        host=host,
+        directory=dht.directory(signer),
+        options=NodeOptions(),
+        founding=founding,
+        folder=runs / str(run.run_id),
         lifecycle=SimpleNamespace(needs_state=nothing, has_state=nothing),
         checkpoints=NothingKept(),
-        refuses_work=lambda: None, rng=random.Random(number), unix_s=lambda: 1.8e9, **shared,
-    )  # fmt: skip
+        refuses_work=lambda: None,
+        rng=random.Random(number),
+        unix_s=lambda: 1.8e9,
+        **shared,
+    )
     mode = GossipMode(context)
     async with open_resources(host, run.run_id, limits=mode.limits, **shared) as resources:
         yield Node(mode, resources, Endpoints(host, run.run_id, limits=mode.limits, **shared))

@@ -113,8 +113,13 @@ def test_a_stage_reads_its_own_weights_alone(
 
 def test_the_output_of_a_small_model_counts_as_layers() -> None:
     model = HuggingFaceSpec(
-        kind="huggingface", sha256="0" * 64, parameters=162_826_560, layers=30, width=576, vocabulary=49152
-    )  # fmt: skip
+        kind="huggingface",
+        sha256="0" * 64,
+        parameters=162_826_560,
+        layers=30,
+        width=576,
+        vocabulary=49152,
+    )
     sizes = [len(cut_for(model, stages=3, stage=stage).layers) for stage in range(3)]
     assert sizes == [13, 12, 5]
     large = dataclasses.replace(model, parameters=7_000_000_000, vocabulary=1000)

@@ -158,9 +158,15 @@ def test_plain_prompts_get_bos_and_the_repetition_penalty(tmp_path, family):
 @pytest.mark.parametrize("kind", sorted(PACKED_TYPES))
 def test_packed_examples_share_their_prefix_and_nothing_else(kind):
     config = transformers.CONFIG_MAPPING[kind](
-        vocab_size=20, hidden_size=16, intermediate_size=16, num_hidden_layers=2, head_dim=4,
-        num_attention_heads=4, num_key_value_heads=2, initializer_range=0.2,
-    )  # fmt: skip
+        vocab_size=20,
+        hidden_size=16,
+        intermediate_size=16,
+        num_hidden_layers=2,
+        head_dim=4,
+        num_attention_heads=4,
+        num_key_value_heads=2,
+        initializer_range=0.2,
+    )
     torch.manual_seed(0)
     module = CausalLm(transformers.AutoModelForCausalLM.from_config(config)).eval()
     assert can_pack(module.network.config, 8)

@@ -35,9 +35,14 @@ def run_with(model: Path, letters: Path, *, rank: int = 0, **training: Any) -> R
         model=dataclasses.replace(spec, context=16),
         training=TrainingSpec(batch=8, **training),
         table=run_from_plain(
-            {"name": "x", "mode": "collective", "data": {"kind": "digits"}, "model": {"kind": "mlp"}}
+            {
+                "name": "x",
+                "mode": "collective",
+                "data": {"kind": "digits"},
+                "model": {"kind": "mlp"},
+            }
         ).table,
-    )  # fmt: skip
+    )
 
 
 def spec_of(run: RunSpec) -> HuggingFaceSpec:
@@ -121,7 +126,9 @@ def test_a_batch_in_parts_has_the_gradient_of_the_whole(
         monkeypatch.setattr(TextTask, "at_once", at_once)
         learner = Learner(run, task, task.batches(0, salt=b"x"), seed=0)
         losses = [learner.train_batch().loss for _ in range(3)]
-        trained.append((torch.tensor(losses), learner.flat.clone(), task.evaluate(learner.hosted.module).loss))  # fmt: skip
+        trained.append(
+            (torch.tensor(losses), learner.flat.clone(), task.evaluate(learner.hosted.module).loss)
+        )
     for one, other in zip(*trained, strict=True):
         torch.testing.assert_close(one, other, rtol=1e-4, atol=1e-5)
 

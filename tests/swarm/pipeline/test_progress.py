@@ -35,9 +35,12 @@ def test_deadline_follows_progress(
         async with MemoryNetwork.open() as network:
             caller, unused = Caller(network.join(TRAINER), hello=Hello()), cast("Any", None)
             member = ProgressService(
-                unused, ledger=unused, feed=unused, reduced_bytes=unused,
+                unused,
+                ledger=unused,
+                feed=unused,
+                reduced_bytes=unused,
                 is_stalled=lambda: trio.current_time() > stalls_at_s,
-            )  # fmt: skip
+            )
             host = network.join(MEMBER)
             await Service(
                 host, PROGRESS_SERVICE, answer=member.answer, accept=lambda *_: None

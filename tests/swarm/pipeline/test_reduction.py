@@ -60,9 +60,13 @@ def reduce(
             for peer in group:
                 host = network.join(peer)
                 member = Reduction(
-                    peer, Caller(host, hello=Hello(), limits=limits), cast("Any", Inline()),
-                    is_member=group.__contains__, microbatches=3, wait_s=WAIT_S,
-                )  # fmt: skip
+                    peer,
+                    Caller(host, hello=Hello(), limits=limits),
+                    cast("Any", Inline()),
+                    is_member=group.__contains__,
+                    microbatches=3,
+                    wait_s=WAIT_S,
+                )
                 reductions.append(member)
                 services = {"reduce": member.answer}
                 services |= {"reduce-chunk": member.answer_chunk} if chunked else {}

@@ -45,10 +45,19 @@ def with_node(
     async def main() -> None:
         disk = Disk(newest=NEWEST, claims=(CLAIM,), may_vote=not problem)
         node = Restarting(
-            RUN, ME, 7, LedgerSettings(stages=1, microbatches=1, steps=9, silence_s=1.0),
-            FromDisk(disk, {}, {}, problem), caller, folder, random.Random(1), new_epoch=False,
-            gives_way=False, begin=lambda record, offer: None, note=lambda record: None,
-        )  # fmt: skip
+            RUN,
+            ME,
+            7,
+            LedgerSettings(stages=1, microbatches=1, steps=9, silence_s=1.0),
+            FromDisk(disk, {}, {}, problem),
+            caller,
+            folder,
+            random.Random(1),
+            new_epoch=False,
+            gives_way=False,
+            begin=lambda record, offer: None,
+            note=lambda record: None,
+        )
         with trio.fail_after(PATIENCE_S):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(node.run)
@@ -142,9 +151,13 @@ def committed(index: int, *members: PeerID) -> Record:
     """Return a record that commits a step of one stage."""
     found = tuple(Member(peer, 1, 0, 0) for peer in sorted(members))
     return Record(
-        index=index, step=index + 1, lead=members[0], members=found,
-        reduced_at=Ballot(0, members[0]), stages=(StageCommit(bytes(32), 1.0),),
-    )  # fmt: skip
+        index=index,
+        step=index + 1,
+        lead=members[0],
+        members=found,
+        reduced_at=Ballot(0, members[0]),
+        stages=(StageCommit(bytes(32), 1.0),),
+    )
 
 
 def checkpoint_of(record: Record) -> Any:

@@ -49,9 +49,15 @@ def find_false(
     async def main() -> None:
         async with ComputeThread("codec") as codec:
             spot_checker = SpotChecker(
-                RUN, ME, codec, random.Random(1),
-                leads=lambda: True, view=lambda: view, ask_again=ask_again, found_false=found.append,
-            )  # fmt: skip
+                RUN,
+                ME,
+                codec,
+                random.Random(1),
+                leads=lambda: True,
+                view=lambda: view,
+                ask_again=ask_again,
+                found_false=found.append,
+            )
             answer = answers[asked]
             assert answer is not None
             for step in range(looks):

@@ -58,8 +58,14 @@ def write_old(runs: Path, *stages: int) -> StartSpec:
         place = runs / (str(run.run_id) if stage in stages else "elsewhere") / FOLDER
         hosted = trained(run, stage)
         written = write_checkpoint(
-            place, run.run_id, part_name(stage), _STEP, hosted.snapshot(), PartFacts(), now_unix_s=1.0
-        )  # fmt: skip
+            place,
+            run.run_id,
+            part_name(stage),
+            _STEP,
+            hosted.snapshot(),
+            PartFacts(),
+            now_unix_s=1.0,
+        )
         files[part_name(stage)] = written.manifest.sha256
     return StartSpec(run=str(run.run_id), step=_STEP, sha256=start_digest(files))
 

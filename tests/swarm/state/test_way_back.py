@@ -12,9 +12,18 @@ def kept_after(versions, room):
     here = []
     for version in versions:
         manifest = CheckpointManifest(
-            format=1, run="r", part="outer", epoch=0, version=version, data_position=version,
-            written_unix_s=0.0, file="f", byte_count=100, sha256="0" * 64, tensors=(),
-        )  # fmt: skip
+            format=1,
+            run="r",
+            part="outer",
+            epoch=0,
+            version=version,
+            data_position=version,
+            written_unix_s=0.0,
+            file="f",
+            byte_count=100,
+            sha256="0" * 64,
+            tensors=(),
+        )
         here.append(Checkpoint(Path(), manifest))
         gone = expired(here, kept=3, age_max_s=1.0, now_unix_s=0.0, older_bytes_max=room)
         here = [checkpoint for checkpoint in here if checkpoint not in gone]

@@ -64,11 +64,19 @@ def notaries(folder: Path, *forgetful: PeerID, unused: int = 0) -> Callable[...,
     def notary_of(signer: SeededSigner, caller: Caller, codec: ComputeThread) -> Verifier:
         kind = Forgetful if signer.peer_id in forgetful else Verifier
         return kind(
-            RUN, signer, verify_signature, caller, codec,
-            signed=folder / str(signer.peer_id), validators=1, steps_max=10,
-            submitted=lambda: (b"base", 3), recompute=recompute, proven=lambda raw: None,
+            RUN,
+            signer,
+            verify_signature,
+            caller,
+            codec,
+            signed=folder / str(signer.peer_id),
+            validators=1,
+            steps_max=10,
+            submitted=lambda: (b"base", 3),
+            recompute=recompute,
+            proven=lambda raw: None,
             used=used,
-        )  # fmt: skip
+        )
 
     return notary_of
 
@@ -104,8 +112,13 @@ def test_who_sends_other_numbers_than_it_has_signed_is_left_out(tmp_path: Path) 
 
     async def script(group: Group) -> None:
         results = await group.average(vectors)
-        honest = done([result for result, node in zip(results, group.nodes, strict=True)
-                       if node.peer_id != liar])  # fmt: skip
+        honest = done(
+            [
+                result
+                for result, node in zip(results, group.nodes, strict=True)
+                if node.peer_id != liar
+            ]
+        )
         for result in honest:
             assert liar not in result.group
             assert len(result.group) == 3

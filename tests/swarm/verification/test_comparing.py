@@ -46,10 +46,19 @@ def outcome(
     sent[0][0] += error * TRUE[0].norm()
     clipped_mean([vector[SPANS[0]] for vector in sent], [1 / 3] * 3, out=mean[SPANS[0]])
     kept = Kept(
-        JUDGE, GROUP.members, list(zip(GROUP.members, SPANS, strict=True)), b"",
-        GROUP.committed(2, 1), b"", b"", sent[2], [1.0] * 3, [1.0] * 3,
-        mean=-mean if false_sum else mean, age=age,
-    )  # fmt: skip
+        JUDGE,
+        GROUP.members,
+        list(zip(GROUP.members, SPANS, strict=True)),
+        b"",
+        GROUP.committed(2, 1),
+        b"",
+        b"",
+        sent[2],
+        [1.0] * 3,
+        [1.0] * 3,
+        mean=-mean if false_sum else mean,
+        age=age,
+    )
     for index, peer in enumerate(GROUP.members):
         table = b"".join(hashlib.sha256(bytes_of(sent[index][span])).digest() for span in SPANS)
         kept.commit(peer, GROUP.committed(index, 1), table)

@@ -67,7 +67,8 @@ def _accuracy_of(run: RunSpec, task: ClassificationTask, model: Path) -> float:
 def _train(run: RunSpec, task: ClassificationTask, *, part: int | None, salt: bytes) -> float:
     """Train one model on a shard or on all data, for as many batches as a peer."""
     if part is None:
-        samples, size = task.split.train, run.training.batch
+        samples = task.split.train
+        size = run.training.batch
         batches: Any = ShuffledBatches(samples, size, seed=f"{run.seed}:{salt.hex()}")
     else:
         batches = task.batches(part, salt=salt)

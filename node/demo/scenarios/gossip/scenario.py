@@ -134,7 +134,8 @@ class _Course:
         """Wrap a wait condition so that every poll is recorded."""
 
         def noted(cluster: GossipCluster) -> Any:
-            accuracy, exchanges = cluster.mean_accuracy, cluster.mean_exchanges
+            accuracy = cluster.mean_accuracy
+            exchanges = cluster.mean_exchanges
             if accuracy is not None:
                 if accuracy >= TARGET and self.target_at is None:
                     self.target_at = exchanges

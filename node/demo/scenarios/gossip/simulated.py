@@ -166,9 +166,15 @@ class SimulatedSwarm:
 
     def _open(self, peer: _Peer, *, founds: bool) -> None:
         peer.core = Gossip(
-            peer.name, self._spec, peer.models.layout, seed=self._run.seed, epoch=1,
-            rng=random.Random(self._rng.getrandbits(64)), steps=self._run.training.steps, founds=founds,
-        )  # fmt: skip
+            peer.name,
+            self._spec,
+            peer.models.layout,
+            seed=self._run.seed,
+            epoch=1,
+            rng=random.Random(self._rng.getrandbits(64)),
+            steps=self._run.training.steps,
+            founds=founds,
+        )
         for effect in peer.core.start(self._now_s):
             self._perform(peer, effect)
 
@@ -286,10 +292,15 @@ class SimulatedSwarm:
             self._feed(
                 target,
                 ModelArrived(
-                    self._now_s, peer.name, effect.push, handle,
-                    elements=sent.numel(), dtype_right=True, finite=measured.finite,
+                    self._now_s,
+                    peer.name,
+                    effect.push,
+                    handle,
+                    elements=sent.numel(),
+                    dtype_right=True,
+                    finite=measured.finite,
                 ),
-            )  # fmt: skip
+            )
 
         self._after(self._rng.uniform(*_PUSH_S), arrive)
 
@@ -299,8 +310,14 @@ class SimulatedSwarm:
         if standing is None or not of.alive:
             return ModelOffer(1, 0, layout, 0, 0, b"", b"")
         return ModelOffer(
-            standing.epoch, standing.sequence, layout, standing.trained, standing.averages, bytes(32), b""
-        )  # fmt: skip
+            standing.epoch,
+            standing.sequence,
+            layout,
+            standing.trained,
+            standing.averages,
+            bytes(32),
+            b"",
+        )
 
     def _fetch(self, peer: _Peer, donor: _Peer) -> None:
         vector: Tensor | None = donor.models.newest if donor.alive else None
@@ -312,6 +329,7 @@ class SimulatedSwarm:
         handle = next(self._handles)
         peer.models.received[handle] = Received(donor.name, vector, measured)
         self._later(
-            peer, self._rng.uniform(*_PUSH_S),
+            peer,
+            self._rng.uniform(*_PUSH_S),
             lambda: ModelFetched(self._now_s, donor.name, handle, measured.finite, loss, own_loss),
-        )  # fmt: skip
+        )

@@ -80,7 +80,8 @@ def _experts(plan: Plan) -> int:
 def train(plan: Plan, folder: Path, screen: Screen, *, disturbed: bool) -> Outcome:
     """Train from the first batch to the last; `disturbed`: one host is killed, and a node joins."""
     folder.mkdir()
-    steps, experts = plan.run.training.steps, _experts(plan)
+    steps = plan.run.training.steps
+    experts = _experts(plan)
     late = f"n{NODES + 1}"
     joined = 0
     with Watch(folder, screen, view(steps, experts), NODE_FLAGS) as watch:

@@ -113,9 +113,7 @@ def _train(plan: Plan, folder: Path, model: Path, screen: Screen) -> tuple[PeerI
         screen.say(f"start: {NODES - 1} honest nodes, and a Byzantine one")
         invite = start_nodes(watch, plan.run_file, NODES - 1, role="hosts, trains")
         wish = ("--stage", str(_STAGE))
-        watch.start(
-            "a1", "--join", invite, *wish, role="Byzantine", command=_ATTACKER
-        )  # fmt: skip
+        watch.start("a1", "--join", invite, *wish, role="Byzantine", command=_ATTACKER)
         watch.until(
             lambda cluster: cluster.find("a1").hosting,
             what="the Byzantine node",

@@ -82,9 +82,7 @@ def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Resul
         folder / "reference.log",
         on_step=lambda step, loss: screen.progress(f"one process: step {step}, loss {loss:.3f}"),
     )
-    accounts = audit(
-        _journals(folder).values(), stages=STAGES, expected=comparison.trained_on
-    )  # fmt: skip
+    accounts = audit(_journals(folder).values(), stages=STAGES, expected=comparison.trained_on)
     figures = Figures(
         steps=pipeline_of(plan.run).steps,
         nodes=NODES,

@@ -10,6 +10,10 @@ with open("/dev/ttyS1", "rb") as requests, open("/dev/ttyS1", "w") as replies:
     for line in requests:
         done = subprocess.run(
             ["bash", "-ec", json.loads(line)],
-            stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", check=False,
-        )  # fmt: skip
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            check=False,
+        )
         print(json.dumps([done.returncode, done.stdout, done.stderr]), file=replies, flush=True)

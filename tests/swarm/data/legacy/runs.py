@@ -56,8 +56,12 @@ def turns_of(folder: Path) -> TurnsSpec:
         token = end_of_text(folder)
         end = "\n\n" if token is None else str(tokenizer.decode([token]))
         return TurnsSpec(
-            opening=_QUESTION, after_system=f"\n\n{_QUESTION}", answer=_REPLY, end=end, question=_QUESTION
-        )  # fmt: skip
+            opening=_QUESTION,
+            after_system=f"\n\n{_QUESTION}",
+            answer=_REPLY,
+            end=end,
+            question=_QUESTION,
+        )
     try:
         return _turns(tokenizer)
     except Exception as error:  # a template may refuse what it likes, and in any way
@@ -89,8 +93,13 @@ def _turns(tokenizer: Any) -> TurnsSpec:
     except Exception:  # noqa: BLE001 - it knows no system: what that says stands in front of the question
         before_system, after_system = opening, "\n\n"
     return TurnsSpec(
-        opening=opening, before_system=before_system, after_system=after_system, answer=reply, end=end, question=question
-    )  # fmt: skip
+        opening=opening,
+        before_system=before_system,
+        after_system=after_system,
+        answer=reply,
+        end=end,
+        question=question,
+    )
 
 
 def _written(tokenizer: Any, messages: list[dict[str, str]], *, asks: bool = False) -> str:

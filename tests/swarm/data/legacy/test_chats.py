@@ -24,8 +24,13 @@ from murmura.swarm.data.legacy.chats import (
 from murmura.swarm.data.legacy.documents import Documents, read_documents
 
 TURNS = TurnsSpec(
-    opening="<u>", before_system="<s>", after_system="</s><u>", answer="</u><a>", end="</a>", question="<u>"
-)  # fmt: skip
+    opening="<u>",
+    before_system="<s>",
+    after_system="</s><u>",
+    answer="</u><a>",
+    end="</a>",
+    question="<u>",
+)
 ASKED = [("How are the apples?", "Ripe."), ("And the geese?", "They fly south,\nagain.")]
 WANTED = "".join(f"<u>{q}</u><a>{ANSWER}{a}</a>{ANSWER_END}\0" for q, a in ASKED).encode()
 
@@ -102,10 +107,18 @@ def test_what_holds_none_is_left_out_with_its_cause(
 
 ANYTHING = st.recursive(
     st.none() | st.integers() | st.text(max_size=8),
-    lambda inner: st.lists(inner, max_size=4)
-    | st.dictionaries(st.sampled_from(["messages", "role", "from", "content", "value", "question", "answer", "text"]), inner, max_size=4),
+    lambda inner: (
+        st.lists(inner, max_size=4)
+        | st.dictionaries(
+            st.sampled_from(
+                ["messages", "role", "from", "content", "value", "question", "answer", "text"]
+            ),
+            inner,
+            max_size=4,
+        )
+    ),
     max_leaves=12,
-)  # fmt: skip
+)
 
 
 @given(ANYTHING)
