@@ -53,8 +53,8 @@ from murmura.swarm.hosting.compute import ComputeThread, torch_threads
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.model import TrainedBatch
-from murmura.swarm.learner.pace import Pace
 from murmura.swarm.learner.task import Evaluation
+from murmura.swarm.learner.throughput import RecentBatches
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.presence import LOOK_UP_EVERY_S, Presence
 from murmura.swarm.resources import Resources
@@ -126,7 +126,7 @@ class MoeMode:
         self._trunk_left = trio.Event()
         self._has_data = True
         self._data_problem = ""
-        self._pace = Pace(context.run.training.batch)
+        self._pace = RecentBatches(context.run.training.batch)
         self._evaluation: Evaluation | None = None
         self.steps_failed = 0
         """Times that a training step found too few experts; each was tried again."""

@@ -20,7 +20,7 @@ from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.mode import Progress
 
 if TYPE_CHECKING:
-    from murmura.swarm.generation.client import GenerationClient
+    from murmura.swarm.staged_inference.client import GenerationClient
 
 log = logging.getLogger(__name__)
 

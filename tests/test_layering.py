@@ -233,5 +233,5 @@ def test_few_modules_know_the_older_data_kinds() -> None:
         "swarm/data/corpus/source.py",
         "swarm/huggingface/tokens.py",
         "swarm/learner/preview.py",
-        "swarm/pipeline/data.py",
+        "swarm/pipeline/trainer/data.py",
     }

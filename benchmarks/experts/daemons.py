@@ -15,8 +15,8 @@ from murmura.node.control.local import LocalNode
 from murmura.node.host.identity import Identity
 from murmura.node.stored.experts import StoredExperts
 from murmura.protocols.routed.card import Card
+from murmura.swarm.expert_library.expert import Key
 from murmura.swarm.routed.store import ExpertStore
-from murmura.swarm.routing.expert import Key
 
 BAD: Final = "bad"
 _BAD_DEVIATION: Final = 0.1

@@ -16,8 +16,8 @@ from murmura.swarm.system.calls import usable_cores
 def main(run_file: str, seconds: float) -> None:
     """Train for so long, and print the microbatches a second."""
     torch.set_num_threads(usable_cores())
-    from murmura.swarm.pipeline.data import load_dataset
-    from murmura.swarm.pipeline.hosted_stage import HostedStage
+    from murmura.swarm.pipeline.stage.model import HostedStage
+    from murmura.swarm.pipeline.trainer.data import load_dataset
 
     run = read_run_file(Path(run_file))
     stage = HostedStage(run, 0)

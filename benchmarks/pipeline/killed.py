@@ -17,7 +17,7 @@ from benchmarks.pipeline.nodes import USUAL, join, start, step_in
 from murmura.node.control.local import LocalNode
 from murmura.node.demo.scenarios.pipeline.accounts import Accounts, audit
 from murmura.node.host.limits import usage_of
-from murmura.swarm.pipeline.journal import read_journal
+from murmura.swarm.pipeline.recovery.journal import read_journal
 from murmura.swarm.system.calls import usable_cores
 
 STAGES: Final = 3

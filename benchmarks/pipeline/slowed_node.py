@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from murmura.node.cli import main
-from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.stage.model import HostedStage
 
 BACKWARD: Final = 2.0
 """Times a forward."""

@@ -14,7 +14,7 @@ from murmura.node.control.local import LocalNode
 from murmura.node.errors import NodeError
 from murmura.node.host.identity import Identity
 from murmura.protocols.pipeline.view import Record
-from murmura.swarm.pipeline.journal import read_journal
+from murmura.swarm.pipeline.recovery.journal import read_journal
 
 WAIT_S: Final = 120.0
 """Six nodes that start at once on a small machine mostly import torch."""

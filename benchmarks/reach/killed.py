@@ -8,7 +8,7 @@ from typing import Any, Final
 from benchmarks.reach.nodes import HELPS, Nodes, nodes_at_home
 from murmura.node.demo.scenarios.pipeline.accounts import audit
 from murmura.node.demo.scenarios.pipeline.plan import MICROBATCHES, STAGES
-from murmura.swarm.pipeline.journal import read_journal
+from murmura.swarm.pipeline.recovery.journal import read_journal
 from tests.processes.homes import PUBLIC, ROUTERS
 
 KILLS: Final = 4

@@ -88,12 +88,12 @@ def pipeline(folder: Path, model: Path, text: Path, steps: int, *, rank: int = 0
     from benchmarks.real_models.nodes import planned, train, write_run
     from murmura.node.run.file import read_run_file
     from murmura.swarm.huggingface.network import build_whole
-    from murmura.swarm.pipeline.data import load_dataset
     from murmura.swarm.pipeline.reference import (
         held_out_loss,
         parameter_difference,
         train_reference,
     )
+    from murmura.swarm.pipeline.trainer.data import load_dataset
 
     values = {
         "steps": steps,

@@ -14,10 +14,10 @@ from murmura.node.control.server import Handler, Params
 from murmura.node.errors import ControlError
 from murmura.node.run.file_places import with_model_folder
 from murmura.node.services import Generating
-from murmura.protocols.generation.route import GenerationError
+from murmura.protocols.staged_inference.route import GenerationError
 
 if TYPE_CHECKING:
-    from murmura.swarm.generation.client import GenerationClient
+    from murmura.swarm.staged_inference.client import GenerationClient
 
 
 def generation_commands(node: Node) -> dict[str, Handler]:

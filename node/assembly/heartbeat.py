@@ -42,7 +42,7 @@ async def watch_health(node: Node) -> None:
         holder_looks = holder_looks + 1 if progress.waiting_for in (MODEL_HOLDER, ADMISSION) else 0
         if holder_looks == _HOLDER_LOOKS:
             log.warning("waiting for %s", progress.waiting_for)
-        node.pace.take(trio.current_time() - node.started_s, progress)
+        node.curves.take(trio.current_time() - node.started_s, progress)
         is_loading = progress.step is None and chunks_done() != chunks
         chunks = chunks_done()
         if node.trains:

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import trio
 
+from murmura.node.assembly.curves import Curves
 from murmura.node.assembly.network import Network
-from murmura.node.assembly.pace import Pace
 from murmura.node.errors import NodeError
 from murmura.node.history.timeline import Timeline
 from murmura.node.host.clock import ClockSkew, WallClock
@@ -133,7 +133,7 @@ class Node:
     reach: Reach = field(default_factory=Reach)
     """Whether others can dial this node."""
     overtime: Overtime = field(default_factory=Overtime)
-    pace: Pace = field(default_factory=Pace)
+    curves: Curves = field(default_factory=Curves)
     timeline: Timeline = field(default_factory=Timeline)
     ledger: Ledger = field(default_factory=Ledger)
     contributions: Report = field(default_factory=Report)

@@ -34,11 +34,11 @@ class Recording:
         task_status.started()
         node = self._node
         await node.run_known.wait()
-        node.pace.batch = node.run.training.batch
+        node.curves.batch = node.run.training.batch
         node.timeline = await trio.to_thread.run_sync(self._file.read)
-        node.pace.restore(node.timeline.train)
+        node.curves.restore(node.timeline.train)
         if node.timeline.train:
-            node.pace.earlier_s = node.timeline.train[-1].at_s
+            node.curves.earlier_s = node.timeline.train[-1].at_s
             await trio.to_thread.run_sync(self._write, [])
         while True:
             try:
@@ -64,7 +64,7 @@ class Recording:
         seen = Observation(
             progress=node.progress(),
             time=node.clock.unix_s(),
-            at_s=node.pace.earlier_s + trio.current_time() - node.started_s,
+            at_s=node.curves.earlier_s + trio.current_time() - node.started_s,
             batch=node.run.training.batch,
             validations=node.checkpoints.best.history.entries,
             amendments=amendments.get("applied", ()),
@@ -73,7 +73,7 @@ class Recording:
         )
         new = observe(node.timeline, seen)
         if any(record.kind == "rewind" for record in new):
-            node.pace.restore(node.timeline.train)
+            node.curves.restore(node.timeline.train)
         if new or self._problem:
             await trio.to_thread.run_sync(self._write, new)
 
@@ -95,7 +95,7 @@ def history_of(node: Node) -> dict[str, list[Any]]:
     if best := node.checkpoints.best.history.best:
         marks.append(("best", best.step, f"best checkpoint, validation loss {best.loss:.4g}"))
     validation = thinned(node.timeline.validation, POINTS_MAX)
-    return node.pace.history.columns() | {
+    return node.curves.history.columns() | {
         "validation": [[record.step, record.loss] for record in validation],
         "marks": [
             {"kind": kind, "step": step, "text": text}

@@ -177,7 +177,9 @@ def _run(node: Node) -> dict[str, Any]:
         "name": membership.spec.name if membership.spec else None,
         "mode": membership.spec.mode if membership.spec else None,
         "private": membership.run_key is not None,
-        "seconds_left": None if node.pace.seconds_left is None else round(node.pace.seconds_left),
+        "seconds_left": None
+        if node.curves.seconds_left is None
+        else round(node.curves.seconds_left),
     }
 
 

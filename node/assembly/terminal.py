@@ -151,7 +151,7 @@ async def show(node: Node) -> None:
             return
         begun = progress.step is not None or progress.waiting_for
         line = (
-            progress_line(progress, node.pace.seconds_left)
+            progress_line(progress, node.curves.seconds_left)
             if begun
             else f"not training yet: {shown(node.lifecycle.snapshot.reason)}"
         )

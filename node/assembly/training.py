@@ -81,8 +81,8 @@ from murmura.swarm.mode_info import NodeOptions, merge_of
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
 
 if TYPE_CHECKING:
-    from murmura.swarm.generation.client import GenerationClient
     from murmura.swarm.resources import Resources
+    from murmura.swarm.staged_inference.client import GenerationClient
 
 log = logging.getLogger(__name__)
 

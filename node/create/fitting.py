@@ -12,7 +12,7 @@ from murmura.node.errors import ConfigError
 from murmura.node.run.forecast import Machine, describe_need, forecasts, least_need
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.models.cut import Cut, even_layers, layers_for_memory
-from murmura.swarm.pipeline.forecast import forecast_of
+from murmura.swarm.pipeline.planning.forecast import forecast_of
 
 _RANK: Final = 16
 _STAGES_MAX: Final = 64

@@ -25,11 +25,11 @@ from murmura.protocols.run.data import LocalFiles
 from murmura.swarm.answers.matching import final_part
 from murmura.swarm.answers.questions import Question
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.expert_library.expert import BASE
+from murmura.swarm.expert_library.library import Library
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.huggingface.text_model import TokenTextModel
 from murmura.swarm.learner.preview import last_question
-from murmura.swarm.routing.expert import BASE
-from murmura.swarm.routing.library import Library
 
 _LOSS_MAX: Final = 700.0
 """The perplexity of a higher loss is not a finite float."""

@@ -15,9 +15,9 @@ from murmura.node.evaluation.rows import Rows
 from murmura.swarm.answers.asking import ask_together, batches_of
 from murmura.swarm.answers.questions import Question, conversations, questions_in, shuffled
 from murmura.swarm.data.corpus.split import Sequences
+from murmura.swarm.expert_library.library import Library
 from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface.text_model import TokenTextModel
-from murmura.swarm.routing.library import Library
 
 _IGNORED: Final = -100
 _TEXT_BATCH_TOKENS: Final = 1024

@@ -22,6 +22,8 @@ from murmura.node.stored.experts import StoredExperts
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Message
+from murmura.swarm.expert_library.files import open_library
+from murmura.swarm.expert_library.library import Library
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.huggingface.chat import format_of, has_template
@@ -39,8 +41,6 @@ from murmura.swarm.inference.model import (
 )
 from murmura.swarm.inference.replies import call_syntax, for_replies
 from murmura.swarm.inference.text_model import TextModel
-from murmura.swarm.routing.files import open_library
-from murmura.swarm.routing.library import Library
 
 
 @dataclass(frozen=True, slots=True)

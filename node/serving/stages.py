@@ -14,13 +14,13 @@ from murmura.node.control.client import open_control
 from murmura.node.errors import ControlError, NodeError, NotRunningError
 from murmura.node.host.paths import Paths
 from murmura.protocols.frames import unpack_untrusted
-from murmura.protocols.generation.calls import CHUNK_TOKENS
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.model import LayeredModelSpec
 from murmura.protocols.run.spec import run_from_plain
+from murmura.protocols.staged_inference.calls import CHUNK_TOKENS
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.generation.client import Prediction
-from murmura.swarm.generation.models import context_of, vocabulary_of
+from murmura.swarm.staged_inference.client import Prediction
+from murmura.swarm.staged_inference.models import context_of, vocabulary_of
 
 _SILENCE_S: Final = 30.0
 

@@ -24,10 +24,10 @@ from murmura.swarm.routed.info import MODE
 from murmura.swarm.routed.store import ExpertStore
 
 if TYPE_CHECKING:
+    from murmura.swarm.expert_library.expert import Expert
+    from murmura.swarm.expert_library.library import Library
     from murmura.swarm.huggingface.network import CausalLm
     from murmura.swarm.routed.payload import PayloadFormat
-    from murmura.swarm.routing.expert import Expert
-    from murmura.swarm.routing.library import Library
 
 
 class StoredExperts:
@@ -79,10 +79,10 @@ class StoredExperts:
 
     def library(self, device: str) -> Library:
         """Load the base model. The library follows the node's updates and withdrawals."""
+        from murmura.swarm.expert_library.library import Library
         from murmura.swarm.hosting.device import find_device
         from murmura.swarm.huggingface.text_model import writer_of
         from murmura.swarm.learner.task import task_without_data
-        from murmura.swarm.routing.library import Library
 
         run = self.run
         assert isinstance(run.model, HuggingFaceSpec)

@@ -18,6 +18,10 @@ from murmura.node.stored.experts import StoredExperts
 from murmura.swarm.answers.questions import questions_in, shuffled
 from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.expert_library.expert import BASE, Expert, find
+from murmura.swarm.expert_library.files import write_library
+from murmura.swarm.expert_library.library import Library
+from murmura.swarm.expert_library.merging import merge_helpful, merge_nearest
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.huggingface.folder import is_gguf
@@ -25,10 +29,6 @@ from murmura.swarm.inference.model import RequestError
 from murmura.swarm.learner.personal import open_validation_task
 from murmura.swarm.learner.task import TextTask
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
-from murmura.swarm.routing.expert import BASE, Expert, find
-from murmura.swarm.routing.files import write_library
-from murmura.swarm.routing.library import Library
-from murmura.swarm.routing.merging import merge_helpful, merge_nearest
 
 _ROUTED_MAX: Final = 64
 

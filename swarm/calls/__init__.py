@@ -8,7 +8,7 @@ from typing import Final
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ports import PeerUnreachableError, StreamClosedError
 from murmura.swarm.calls.caller import Caller, CallerStatistics
-from murmura.swarm.calls.guard import Guard, GuardLimits, Pace
+from murmura.swarm.calls.guard import Guard, GuardLimits, MinimumRate
 from murmura.swarm.calls.messages import (
     Answer,
     CallError,
@@ -40,7 +40,7 @@ __all__ = [
     "Guard",
     "GuardLimits",
     "Incoming",
-    "Pace",
+    "MinimumRate",
     "PeerUnreachableError",
     "Rates",
     "Refusal",

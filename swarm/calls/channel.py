@@ -30,7 +30,7 @@ from murmura.protocols.frames import (
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Stream, StreamClosedError
 from murmura.swarm.calls.deadline import ProgressDeadline
-from murmura.swarm.calls.guard import Pace
+from murmura.swarm.calls.guard import MinimumRate
 from murmura.swarm.calls.messages import WireTensor
 from murmura.swarm.calls.rates import UNLIMITED, Rates
 from murmura.swarm.calls.traffic import Traffic
@@ -79,7 +79,7 @@ class Channel:
         stream: Stream,
         *,
         limits: Limits,
-        pace: Pace,
+        pace: MinimumRate,
         traffic: Traffic,
         rates: Rates = UNLIMITED,
     ) -> None:

@@ -29,7 +29,7 @@ _ACCEPTED_PEERS_MAX: Final = 4096
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Pace:
+class MinimumRate:
     """Minimum transfer rate within a frame. Idle time between frames does not count."""
 
     grace_s: float = 10.0
@@ -43,7 +43,7 @@ class Pace:
         return self.grace_s + byte_count / self.rate_min
 
 
-UNHURRIED: Final = Pace(grace_s=math.inf)
+UNHURRIED: Final = MinimumRate(grace_s=math.inf)
 """For callers: each call has its own deadline, and a peer that is not reading may just be busy."""
 
 

@@ -44,7 +44,7 @@ class Rates:
         self, *, upload_bytes_per_s: float | None = None, download_bytes_per_s: float | None = None
     ) -> None:
         """Args:
-        upload_bytes_per_s: None is unlimited. Below 16 kB/s per busy stream, peers disconnect (Pace).
+        upload_bytes_per_s: None is unlimited. Below 16 kB/s per busy stream, peers disconnect (MinimumRate).
         """
         self._upload = TokenBucket(upload_bytes_per_s) if upload_bytes_per_s is not None else None
         self._download = (

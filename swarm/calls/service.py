@@ -19,7 +19,7 @@ from murmura.protocols.ports import Host, Stream, StreamClosedError
 from murmura.protocols.replies import ErrorReply, Hello, Welcome
 from murmura.protocols.schema import encode
 from murmura.swarm.calls.channel import Channel, FrameHead, SlowPeerError
-from murmura.swarm.calls.guard import Admission, Guard, OverBudgetError, Pace, Pool
+from murmura.swarm.calls.guard import Admission, Guard, MinimumRate, OverBudgetError, Pool
 from murmura.swarm.calls.messages import Answer, Incoming, Refusal
 from murmura.swarm.calls.rates import UNLIMITED, Rates
 from murmura.swarm.calls.traffic import Traffic
@@ -68,7 +68,7 @@ class Service:
         accept: AcceptHello,
         limits: Limits | None = None,
         guard: Guard | None = None,
-        pace: Pace | None = None,
+        pace: MinimumRate | None = None,
         rates: Rates = UNLIMITED,
         limits_for: Callable[[PeerID], Limits] | None = None,
         for_anybody: bool = False,
@@ -93,7 +93,7 @@ class Service:
         self._limits = limits or Limits()
         self._limits_for = limits_for or (lambda peer: self._limits)
         self._guard = guard or Guard()
-        self._pace = pace or Pace()
+        self._pace = pace or MinimumRate()
         self._rates = rates
         self._for_anybody = for_anybody
         self._ended = ended

@@ -70,7 +70,7 @@ _READ_BYTES: Final = 1 << 20
 
 
 def is_library(path: Path) -> bool:
-    """Tell whether a path is an export with several experts; see `swarm.routing.files`."""
+    """Tell whether a path is an export with several experts; see `swarm.expert_library.files`."""
     return (path / EXPERTS_INDEX).is_file()
 
 

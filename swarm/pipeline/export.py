@@ -18,10 +18,10 @@ from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.export.writing import write_export
 from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
-from murmura.swarm.pipeline.best import wire_name
 from murmura.swarm.pipeline.gathering import Gathering
-from murmura.swarm.pipeline.parts import parameter_specs, part_name
 from murmura.swarm.pipeline.peer import PipelinePeer
+from murmura.swarm.pipeline.stage.best import wire_name
+from murmura.swarm.pipeline.stage.parts import parameter_specs, part_name
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.best import BestStore
 from murmura.swarm.state.best_files import BestPart

@@ -16,10 +16,10 @@ from murmura.protocols.state_calls import STATE_SERVICE, StateCall
 from murmura.swarm.calls import CALL_FAILURES, CallError, Refusal
 from murmura.swarm.export.stored_model import StoredModel, parameters_of
 from murmura.swarm.hosting.spool import SpooledTensors
-from murmura.swarm.pipeline.hosted_stage import HostedStage
-from murmura.swarm.pipeline.parts import parameter_specs, part_name, stage_specs
 from murmura.swarm.pipeline.peer import PipelinePeer
-from murmura.swarm.pipeline.pinned import pinned_name
+from murmura.swarm.pipeline.stage.model import HostedStage
+from murmura.swarm.pipeline.stage.parts import parameter_specs, part_name, stage_specs
+from murmura.swarm.pipeline.stage.pinned import pinned_name
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.transfer import Fetch, FetchError
 

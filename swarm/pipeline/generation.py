@@ -9,17 +9,17 @@ from typing import Final
 import trio
 
 from murmura.protocols.frames import Limits
-from murmura.protocols.generation.calls import CHUNK_TOKENS, Shapes
-from murmura.protocols.generation.route import Swarm
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
+from murmura.protocols.staged_inference.calls import CHUNK_TOKENS, Shapes
+from murmura.protocols.staged_inference.route import Swarm
 from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.generation.client import FEED_CEILINGS, GenerationClient
-from murmura.swarm.generation.models import vocabulary_of
-from murmura.swarm.generation.server import GenerationServer, Hosting
 from murmura.swarm.pipeline.peer import PipelinePeer
-from murmura.swarm.pipeline.shapes import input_spec
+from murmura.swarm.pipeline.transfer.shapes import input_spec
 from murmura.swarm.resources import Resources
+from murmura.swarm.staged_inference.client import FEED_CEILINGS, GenerationClient
+from murmura.swarm.staged_inference.models import vocabulary_of
+from murmura.swarm.staged_inference.server import GenerationServer, Hosting
 
 _HEADER_BYTES: Final = 4096
 

@@ -11,14 +11,12 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
-from murmura.swarm.pipeline.forecast import forecast
-from murmura.swarm.pipeline.journal import last_record
-from murmura.swarm.pipeline.load import load
+from murmura.swarm.pipeline.planning.forecast import forecast
+from murmura.swarm.pipeline.planning.load import load
+from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_record
 from murmura.swarm.units import Unit
 
 MODE: Final = "pipeline"
-JOURNAL: Final = "records.msgpack"
-"""The file of decided records, in the run's directory."""
 
 
 def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
@@ -33,7 +31,7 @@ def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
 def check_data(run: RunSpec, path: str) -> str:
     """Read the run's text as a node that trains would."""
     from murmura.swarm.learner.text import open_run_text  # loads numpy
-    from murmura.swarm.pipeline.data import microbatches_over
+    from murmura.swarm.pipeline.trainer.data import microbatches_over
 
     text = open_run_text(run, path=path)
     microbatches_over(text, run, path)
@@ -107,7 +105,7 @@ INFO: Final = ModeInfo(
         "journal_problem",
     ),
     takes_device=True,
-    measure="murmura.swarm.pipeline.measure:measure",
+    measure="murmura.swarm.pipeline.planning.measure:measure",
     metrics=(
         Metric(key="tokens_per_second", help="Training throughput of the whole run."),
         Metric(
@@ -160,7 +158,7 @@ INFO: Final = ModeInfo(
     waits_for=waits_for,
     history_files=("records.*", "vote.*"),
     checkpoint_parts=checkpoint_parts,
-    check_start="murmura.swarm.pipeline.start:check_start",
+    check_start="murmura.swarm.pipeline.stage.start:check_start",
     check_export="murmura.swarm.export.single_file:check_stages",
     options=EXPORT_OPTIONS,
 )

@@ -17,7 +17,6 @@ from torch import Tensor
 from murmura.protocols.divergence import HALTED, Divergence
 from murmura.protocols.founding import ADMISSION
 from murmura.protocols.frames import Limits
-from murmura.protocols.generation.calls import GENERATE_SERVICE
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.pipeline.holders import Holders
 from murmura.protocols.pipeline.member import Ledger
@@ -27,29 +26,24 @@ from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Record, is_of_history
 from murmura.protocols.run.judging import background_of, loss_limits
 from murmura.protocols.schema import encode
+from murmura.protocols.staged_inference.calls import GENERATE_SERVICE
 from murmura.swarm.answers.final import FinalScore, whole_run_seconds
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.corpus.opening import open_text
 from murmura.swarm.data.corpus.samplers import ExampleSampler
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.generation.client import GenerationClient
-from murmura.swarm.generation.samples import Samples, score_answers
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext, StageMissingError
 from murmura.swarm.mode_info import ExportOptions
-from murmura.swarm.pipeline.best import retain_stage, served_part, validation_of
-from murmura.swarm.pipeline.data import microbatches_over
 from murmura.swarm.pipeline.export import export_best, export_run
 from murmura.swarm.pipeline.final_validation import FinalValidation
 from murmura.swarm.pipeline.generation import Generation
-from murmura.swarm.pipeline.hooks import PeerHooks
-from murmura.swarm.pipeline.hosted_stage import HostedStage
-from murmura.swarm.pipeline.info import JOURNAL, MODE
-from murmura.swarm.pipeline.journal import Journal
-from murmura.swarm.pipeline.merging import HistoryEndsError
-from murmura.swarm.pipeline.parts import part_name
+from murmura.swarm.pipeline.info import MODE
 from murmura.swarm.pipeline.peer import PipelinePeer
-from murmura.swarm.pipeline.prefetch import Prefetch
-from murmura.swarm.pipeline.restarting import RestartOptions, read_disk
+from murmura.swarm.pipeline.planning.sizing import checkpoint_bytes, placement_of
+from murmura.swarm.pipeline.recovery.journal import JOURNAL, Journal
+from murmura.swarm.pipeline.recovery.merging import HistoryEndsError
+from murmura.swarm.pipeline.recovery.restarting import RestartOptions, read_disk
+from murmura.swarm.pipeline.recovery.superseded import Superseded
 from murmura.swarm.pipeline.services import (
     JOINED_MICROBATCHES,
     PeerOptions,
@@ -57,10 +51,16 @@ from murmura.swarm.pipeline.services import (
     open_peer,
     wire_of,
 )
-from murmura.swarm.pipeline.sizing import checkpoint_bytes, placement_of
-from murmura.swarm.pipeline.superseded import Superseded
+from murmura.swarm.pipeline.stage.best import retain_stage, served_part, validation_of
+from murmura.swarm.pipeline.stage.hooks import PeerHooks
+from murmura.swarm.pipeline.stage.model import HostedStage
+from murmura.swarm.pipeline.stage.parts import part_name
+from murmura.swarm.pipeline.trainer.data import microbatches_over
+from murmura.swarm.pipeline.trainer.prefetch import Prefetch
 from murmura.swarm.presence import Presence
 from murmura.swarm.resources import Resources
+from murmura.swarm.staged_inference.client import GenerationClient
+from murmura.swarm.staged_inference.samples import Samples, score_answers
 from murmura.swarm.state.initial import InitialState
 from murmura.swarm.state.part import Part, PartFacts
 from murmura.swarm.state.transfer import FetchError

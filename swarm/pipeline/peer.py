@@ -3,8 +3,8 @@
 Everything here runs on the event loop. `protocols.pipeline` makes the decisions, and the compute thread does the tensor
 work.
 
-    peers' casts --> Ledger --effects--> casts, all-reduce, the stage's state (swarm.pipeline.stage_state)
-    records, leases, answers --> Trainer --effects--> calls to stages (swarm.pipeline.trainer_shell)
+    peers' casts --> Ledger --effects--> casts, all-reduce, the stage's state (swarm.pipeline.stage.state)
+    records, leases, answers --> Trainer --effects--> calls to stages (swarm.pipeline.trainer.shell)
 """
 
 from __future__ import annotations
@@ -96,26 +96,26 @@ from murmura.swarm.calls import (
 from murmura.swarm.data.sequences import Sampler
 from murmura.swarm.driver import Driver
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.pipeline.best import BEST_PREFIX
-from murmura.swarm.pipeline.committing import Committing
-from murmura.swarm.pipeline.direct_transfer import DirectTransfer, room_for_transfers
-from murmura.swarm.pipeline.gradient_check import GradientCheck
-from murmura.swarm.pipeline.hooks import PeerHooks
-from murmura.swarm.pipeline.hosted_stage import HostedStage
-from murmura.swarm.pipeline.last_record import LastRecord
-from murmura.swarm.pipeline.merging import HistoryEndsError, Merging
-from murmura.swarm.pipeline.pinned import PINNED_PREFIX
-from murmura.swarm.pipeline.prefetch import Prefetch
-from murmura.swarm.pipeline.probing import Prober
-from murmura.swarm.pipeline.progress import ProgressService
-from murmura.swarm.pipeline.reduction import Reduction
-from murmura.swarm.pipeline.restarting import Restarting, RestartOptions
-from murmura.swarm.pipeline.rollback import Rollback
-from murmura.swarm.pipeline.spot_check import SpotChecker
-from murmura.swarm.pipeline.stage_host import HostCounters, StageHost
-from murmura.swarm.pipeline.stage_state import StageState, StateOwner
-from murmura.swarm.pipeline.tally_host import TallyHost
-from murmura.swarm.pipeline.trainer_shell import TrainerShell
+from murmura.swarm.pipeline.checks.spot_check import SpotChecker
+from murmura.swarm.pipeline.recovery.last_record import LastRecord
+from murmura.swarm.pipeline.recovery.merging import HistoryEndsError, Merging
+from murmura.swarm.pipeline.recovery.probing import Prober
+from murmura.swarm.pipeline.recovery.restarting import Restarting, RestartOptions
+from murmura.swarm.pipeline.recovery.rollback import Rollback
+from murmura.swarm.pipeline.reduction.all_reduce import Reduction
+from murmura.swarm.pipeline.reduction.committing import Committing
+from murmura.swarm.pipeline.reduction.gradient_check import GradientCheck
+from murmura.swarm.pipeline.stage.best import BEST_PREFIX
+from murmura.swarm.pipeline.stage.hooks import PeerHooks
+from murmura.swarm.pipeline.stage.host import HostCounters, StageHost
+from murmura.swarm.pipeline.stage.model import HostedStage
+from murmura.swarm.pipeline.stage.pinned import PINNED_PREFIX
+from murmura.swarm.pipeline.stage.state import StageState, StateOwner
+from murmura.swarm.pipeline.stage.tally_host import TallyHost
+from murmura.swarm.pipeline.trainer.prefetch import Prefetch
+from murmura.swarm.pipeline.trainer.shell import TrainerShell
+from murmura.swarm.pipeline.transfer.direct import DirectTransfer, room_for_transfers
+from murmura.swarm.pipeline.transfer.progress import ProgressService
 from murmura.swarm.state.initial import InitialState
 from murmura.swarm.state.transfer import Snapshots
 

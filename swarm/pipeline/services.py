@@ -24,11 +24,15 @@ from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import Guard
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.pipeline.announcing import Announcements
-from murmura.swarm.pipeline.hooks import PeerHooks
-from murmura.swarm.pipeline.merging import RESTART_SERVICE, HistoryEndsError
 from murmura.swarm.pipeline.peer import PipelinePeer
-from murmura.swarm.pipeline.reduction import CHUNK_SERVICE, REDUCE_SERVICE, WHOLE_PART_BYTES_MAX
-from murmura.swarm.pipeline.restarting import RestartOptions
+from murmura.swarm.pipeline.recovery.merging import RESTART_SERVICE, HistoryEndsError
+from murmura.swarm.pipeline.recovery.restarting import RestartOptions
+from murmura.swarm.pipeline.reduction.all_reduce import (
+    CHUNK_SERVICE,
+    REDUCE_SERVICE,
+    WHOLE_PART_BYTES_MAX,
+)
+from murmura.swarm.pipeline.stage.hooks import PeerHooks
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.initial import InitialState
 from murmura.swarm.state.start_calls import START_SERVICE

@@ -13,11 +13,11 @@ from torch import Tensor
 
 from murmura.protocols.routed.card import Card
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.swarm.expert_library.expert import Expert, Key
 from murmura.swarm.hosting.flat import FlatLayout
 from murmura.swarm.huggingface.causal_lm import WHOLE
 from murmura.swarm.huggingface.opening import stage_outline
 from murmura.swarm.routed.checking import FLOAT, PayloadCheck
-from murmura.swarm.routing.expert import Expert, Key
 
 _FLOAT: Final = np.dtype(FLOAT)
 

@@ -19,17 +19,17 @@ from murmura.protocols.run.judging import background_of, loss_limits, result_pro
 from murmura.protocols.validation import Validation
 from murmura.swarm.data.corpus.split import Corpus, keys_digest
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.expert_library.expert import Key
+from murmura.swarm.expert_library.features import features_of, key_prompts
 from murmura.swarm.huggingface.network import CausalLm
 from murmura.swarm.huggingface.text_model import writer_of
 from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.pace import Pace
 from murmura.swarm.learner.task import TextTask, open_task
+from murmura.swarm.learner.throughput import RecentBatches
 from murmura.swarm.learner.workers.opening import open_learner
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.routed.payload import PayloadFormat
-from murmura.swarm.routing.expert import Key
-from murmura.swarm.routing.features import features_of, key_prompts
 from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
 from murmura.swarm.state.part import Part
@@ -71,7 +71,7 @@ class Training:
         self.is_stopping = False
         self.divergence = Divergence(halts=True)
         self.step: int | None = None
-        self.pace = Pace(context.run.training.batch)
+        self.throughput = RecentBatches(context.run.training.batch)
         self.validation_loss: float | None = None
         self.data_report: list[str] = []
 
@@ -193,7 +193,7 @@ class Training:
             if self.is_stopping:
                 await trio.sleep_forever()
             batch = await compute.run_own(learner.train_batch)
-            self.pace.trained(trio.current_time(), batch.measured_loss, batch.samples)
+            self.throughput.trained(trio.current_time(), batch.measured_loss, batch.samples)
             if batch.measured_loss is not None:
                 context.contributions.accept(learner.trained, {context.me: batch.samples or 0})
             divergence.record(

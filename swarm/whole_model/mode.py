@@ -34,7 +34,6 @@ from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.learner.answering import score_answers
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.model import LocalModel
-from murmura.swarm.learner.pace import Pace
 from murmura.swarm.learner.passes import FurtherDevices
 from murmura.swarm.learner.share import DataShare, claim_of, is_loading
 from murmura.swarm.learner.task import (
@@ -45,6 +44,7 @@ from murmura.swarm.learner.task import (
     open_task,
     task_without_data,
 )
+from murmura.swarm.learner.throughput import RecentBatches
 from murmura.swarm.learner.workers.opening import idle_gpus, open_learner
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.mode_info import ExportOptions
@@ -128,7 +128,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._has_data = True
         """A node without it only fetches the final model, and members do not count on it."""
         self._data_report: list[str] = []
-        self._pace = Pace(context.run.training.batch)
+        self._pace = RecentBatches(context.run.training.batch)
         self._evaluation: Evaluation | None = None
         self._sample: dict[str, Any] | None = None
         self._taught_sample: dict[str, Any] | None = None

@@ -1,12 +1,12 @@
 """Cached decoding on the simulated accelerator, with kept parameters on it or on the host."""
 
 from murmura.protocols.run import ByteTransformerSpec
-from murmura.swarm.generation import decoder
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.models.registry import build_stage
+from murmura.swarm.staged_inference import decoder
 from tests.devices.card import NAME
-from tests.swarm.generation.test_decoder import TOKENS, check
 from tests.swarm.huggingface.families import write_family
+from tests.swarm.staged_inference.test_decoder import TOKENS, check
 
 
 def test_the_byte_transformer_with_the_copy_on_the_host(card, monkeypatch):

@@ -6,9 +6,9 @@ import pytest
 import torch
 import torch.nn.functional as F
 
-from murmura.swarm.routing.merging import merge_nearest
+from murmura.swarm.expert_library.merging import merge_nearest
 from tests.examples.loading import example
-from tests.swarm.routing.library import Members, rows_of
+from tests.swarm.expert_library.library import Members, rows_of
 
 pytestmark = pytest.mark.slow
 

@@ -4,7 +4,7 @@ import itertools
 
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.learner.learner import Learner
-from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.stage.model import HostedStage
 
 EXPLODED = 1e5
 

@@ -10,7 +10,7 @@ from murmura.node.amendments.keys import security_table
 from murmura.node.run.file import read_run_file
 from murmura.protocols.divergence import HALTED
 from murmura.swarm.calls import Refusal
-from murmura.swarm.pipeline.stage_host import StageHost
+from murmura.swarm.pipeline.stage.host import StageHost
 from tests.node.losses import EXPLODED, collapse_at_high_rates, inject_loss
 from tests.node.test_collective import finished, play, until
 from tests.node.test_continuing import OWNER, Run

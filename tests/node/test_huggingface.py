@@ -11,8 +11,8 @@ import trio
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.run.file import read_run_file
 from murmura.swarm.huggingface.adapters import load_adapters
-from murmura.swarm.pipeline.data import load_dataset
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference
+from murmura.swarm.pipeline.trainer.data import load_dataset
 from tests.node.nodes import World, invite_of
 from tests.node.test_collective import play, train, until
 from tests.swarm.data.corpus.runs import edited, faq, write_rows

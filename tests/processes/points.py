@@ -88,10 +88,10 @@ def _gives(_self: Any, _channel: Any, head: Any, reply: Any) -> bool:
     return is_part and bool(getattr(reply, "tensors", ()))
 
 
-_STAGE: Final = "murmura.swarm.pipeline.hosted_stage:HostedStage"
-_HOST: Final = "murmura.swarm.pipeline.stage_host:StageHost"
-_TRAINER: Final = "murmura.swarm.pipeline.trainer_shell:TrainerShell"
-_REDUCTION: Final = "murmura.swarm.pipeline.reduction:Reduction"
+_STAGE: Final = "murmura.swarm.pipeline.stage.model:HostedStage"
+_HOST: Final = "murmura.swarm.pipeline.stage.host:StageHost"
+_TRAINER: Final = "murmura.swarm.pipeline.trainer.shell:TrainerShell"
+_REDUCTION: Final = "murmura.swarm.pipeline.reduction.all_reduce:Reduction"
 _PEER: Final = "murmura.swarm.pipeline.peer:PipelinePeer"
 _CASTS: Final = "murmura.swarm.calls.casts:Outboxes"
 

@@ -12,7 +12,7 @@ from typing import Any
 from murmura.node.errors import NodeError
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.data.legacy.text import read_text
-from murmura.swarm.pipeline.journal import read_journal
+from murmura.swarm.pipeline.recovery.journal import read_journal
 from tests.node.processes import Daemon, daemons
 from tests.patience import PATIENCE_S
 from tests.processes.forked import ForkedDaemon

@@ -11,7 +11,7 @@ import pytest
 from murmura.node.host.identity import Identity
 from murmura.protocols.pipeline.term import history_of
 from murmura.protocols.pipeline.view import Record
-from murmura.swarm.pipeline.journal import read_journal
+from murmura.swarm.pipeline.recovery.journal import read_journal
 from tests.processes.forked import ForkedDaemon
 from tests.processes.links import Links, open_links
 from tests.processes.swarm import ProcessSwarm, pipeline, process_swarm

@@ -9,7 +9,7 @@ import pytest
 
 from murmura.node.host.identity import Identity
 from murmura.protocols.ids import RunID
-from murmura.swarm.pipeline.vote_file import Kept, read_vote
+from murmura.swarm.pipeline.recovery.vote_file import Kept, read_vote
 from tests.processes.forked import ForkedDaemon
 from tests.processes.links import Links, open_links
 from tests.processes.swarm import ProcessSwarm, pipeline, process_swarm

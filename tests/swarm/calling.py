@@ -15,7 +15,7 @@ from murmura.protocols.handshake import protocol_of
 from murmura.protocols.ports import Stream
 from murmura.protocols.replies import Hello
 from murmura.protocols.schema import encode
-from murmura.swarm.calls import Answer, Caller, Guard, Incoming, Pace, Service, WireTensor
+from murmura.swarm.calls import Answer, Caller, Guard, Incoming, MinimumRate, Service, WireTensor
 from murmura.swarm.calls.channel import Channel
 from murmura.swarm.calls.traffic import Traffic
 from tests.fakes.host import MemoryHost, MemoryNetwork
@@ -59,7 +59,9 @@ class Pair:
 
     async def open_channel(self) -> Channel:
         """Open a stream and be welcomed on it."""
-        channel = Channel(await self.open_raw(), limits=Limits(), pace=Pace(), traffic=Traffic())
+        channel = Channel(
+            await self.open_raw(), limits=Limits(), pace=MinimumRate(), traffic=Traffic()
+        )
         await channel.send_raw(HELLO)
         assert (await channel.receive_head()).kind is FrameKind.HELLO
         return channel

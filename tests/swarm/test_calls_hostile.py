@@ -15,7 +15,7 @@ from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.ports import Stream, StreamClosedError
 from murmura.protocols.replies import ErrorReply, Hello
 from murmura.protocols.schema import encode
-from murmura.swarm.calls import Answer, CallError, Guard, GuardLimits, Incoming, Pace
+from murmura.swarm.calls import Answer, CallError, Guard, GuardLimits, Incoming, MinimumRate
 from tests.swarm.calling import HELLO, SERVICE, Pair, echo, run, tensor, two_nodes
 
 pytestmark = pytest.mark.trio
@@ -179,7 +179,7 @@ def test_one_byte_a_second_is_too_slow_for_a_header() -> None:
             began_s = trio.current_time()
             with pytest.raises(StreamClosedError):
                 await drip(stream, HELLO * 100)
-            assert trio.current_time() - began_s < 2 * Pace().grace_s
+            assert trio.current_time() - began_s < 2 * MinimumRate().grace_s
             assert pair.guard.faults() == {}
 
     run(main)
@@ -197,7 +197,7 @@ def test_one_byte_a_second_is_too_slow_for_a_body() -> None:
             began_s = trio.current_time()
             with pytest.raises(StreamClosedError):
                 await drip(stream, bytes(10_000))
-            assert trio.current_time() - began_s < Pace().seconds_for(1 << 20) + 5.0
+            assert trio.current_time() - began_s < MinimumRate().seconds_for(1 << 20) + 5.0
             assert pair.guard.bytes_held == 0
             assert pair.guard.faults() == {}
 
@@ -241,7 +241,7 @@ def test_a_peer_that_does_not_read_its_answer_is_hung_up_on() -> None:
             service = await pair.serve(answer)
             channel = await pair.open_channel()
             await channel.send(FrameKind.REQUEST, None)
-            await trio.sleep(Pace().seconds_for(1 << 20) + 5.0)
+            await trio.sleep(MinimumRate().seconds_for(1 << 20) + 5.0)
             assert service.statistics().streams_open == 0
             assert pair.guard.faults() == {}
 

@@ -13,7 +13,7 @@ LIGHT = (
     "murmura.swarm.hosting.batching",
     "murmura.swarm.hosting.compute",
     "murmura.swarm.hosting.errors",
-    "murmura.swarm.pipeline.shapes",
+    "murmura.swarm.pipeline.transfer.shapes",
     "murmura.swarm.models.cut",
     "murmura.swarm.data.sequences",
     "murmura.swarm.hosting.schedule",

@@ -11,7 +11,7 @@ from murmura.protocols.pipeline.settings import PipelineSpec
 from murmura.protocols.run import AdamWSpec, ByteTransformerSpec, RunSpec, TextSpec, TrainingSpec
 from murmura.swarm.data.legacy.sampler import Dataset
 from murmura.swarm.data.sequences import TokenBatch
-from murmura.swarm.pipeline.data import dataset_of
+from murmura.swarm.pipeline.trainer.data import dataset_of
 
 # Tiny tensors gain nothing from a second core, and torch's threads stall when another program keeps it busy.
 torch.set_num_threads(1)

@@ -29,8 +29,7 @@ from murmura.protocols.run.public import STATUS_SERVICE, PublicStatus, public_st
 from murmura.protocols.schema import decode, encode
 from murmura.swarm.calls import Caller, CallError
 from murmura.swarm.mode import Progress
-from murmura.swarm.pipeline.info import JOURNAL
-from murmura.swarm.pipeline.journal import Journal
+from murmura.swarm.pipeline.recovery.journal import JOURNAL, Journal
 from tests.fakes.directory import MemoryDirectory
 from tests.fakes.signer import SeededSigner
 from tests.node.nodes import RUN_TOML, World, invite_of, make_startup, open_world

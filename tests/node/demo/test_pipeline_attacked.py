@@ -10,7 +10,7 @@ import torch
 
 from murmura.node.demo.scenarios.pipeline.attacked import Figures, broken_bounds
 from murmura.node.demo.scenarios.pipeline.attacker import compute_wrongly
-from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.stage.model import HostedStage
 from tests.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 
 GOOD = Figures(

@@ -17,7 +17,7 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.models.classifier import SampleShape
 from murmura.swarm.models.registry import build_whole
-from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.whole_model.forecast import AUDIT_VECTORS
 
 

@@ -27,7 +27,7 @@ from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.validation import Validation
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting import spool
-from murmura.swarm.pipeline.journal import Journal
+from murmura.swarm.pipeline.recovery.journal import Journal
 from murmura.swarm.state.abandoned import abandoned_checkpoints, scan_abandoned
 from murmura.swarm.state.best_files import BestPart, scan_best
 from murmura.swarm.state.files import replacing

@@ -9,8 +9,9 @@ from contextlib import suppress
 
 import pytest
 
-from murmura.protocols.generation.calls import IDLE_S, FeedCall, HoldCall
-from murmura.protocols.generation.route import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.staged_inference.calls import IDLE_S, FeedCall, HoldCall
+from murmura.protocols.staged_inference.route import (
     PATIENCE_S,
     Feed,
     GenerationError,
@@ -19,8 +20,7 @@ from murmura.protocols.generation.route import (
     Swarm,
     Wait,
 )
-from murmura.protocols.generation.sessions import RefusedError, Sessions
-from murmura.protocols.ids import PeerID
+from murmura.protocols.staged_inference.sessions import RefusedError, Sessions
 
 STAGES, QUOTA, SEEDS = 3, 2000, range(60)
 

@@ -40,7 +40,7 @@ _EXCUSED: Final = {
     "reducing.Reducing.finished: if not is_rejection(event.gradient_hash): no": _REJECTING,
     "failure_detector.FailureDetector.heard: if self.is_relayed(peer): yes": _REJECTING,
     "stalls.StallClock.upholds: if trainer in self._upheld or now_s - self._advanced_s <= self.limit_s: no":
-        "lies end sooner here; tests/swarm/pipeline/test_faulty_replicas.py has one that lasts",
+        "lies end sooner here; tests/swarm/pipeline/checks/test_faulty_replicas.py has one that lasts",
     "leader.Leader.progressed: if peer not in self._view or report.index != self._record.index: yes": _LARGE,
     "leader.Leader.progressed: if peer not in self._view or report.index != self._record.index: no": _LARGE,
     "leader.Leader.progressed: if self.phase is Phase.REDUCING: yes": _LARGE,

@@ -90,7 +90,7 @@ class SimDisk:
         )
 
     def _others(self) -> tuple[PeerID, ...]:
-        """As the daemon's shell does it (swarm.pipeline.restarting)."""
+        """As the daemon's shell does it (swarm.pipeline.recovery.restarting)."""
         records = [self.committed[offer.lineage] for offer in self.claims]
         oldest = min(records, key=lambda record: (record.epoch, record.index), default=None)
         former_members = FormerMembers(oldest)

@@ -2,10 +2,10 @@
 
 import pytest
 
-from murmura.node.assembly.pace import Pace as NodePace
+from murmura.node.assembly.curves import RecentBatches as NodePace
 from murmura.protocols.collective.recipe import Cost
 from murmura.swarm.collective.workloads.throughput import Throughput
-from murmura.swarm.learner.pace import Pace
+from murmura.swarm.learner.throughput import RecentBatches
 from murmura.swarm.mode import Progress
 
 
@@ -38,7 +38,7 @@ def test_measured_full_batches_replace_the_estimate():
 
 
 def test_the_own_rate_counts_actual_batch_sizes():
-    pace = Pace(8)
+    pace = RecentBatches(8)
     for now_s, samples in enumerate((None, 2, 4)):
         pace.trained(now_s, 1.0, samples)
     assert (pace.samples_per_second, pace.samples_trained) == (3, 14)

@@ -17,7 +17,7 @@ from murmura.swarm.export.writing import save_model
 from murmura.swarm.huggingface.chat import template_of
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.learner.task import TextTask, open_task
-from murmura.swarm.pipeline.data import load_dataset
+from murmura.swarm.pipeline.trainer.data import load_dataset
 from tests.swarm.data.legacy.runs import legacy_run_file, turns_of
 from tests.swarm.huggingface.folders import make_folder, transformers
 

@@ -13,8 +13,8 @@ from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.learner.batch import tensors_of
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
-from murmura.swarm.pipeline.data import load_dataset
-from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.stage.model import HostedStage
+from murmura.swarm.pipeline.trainer.data import load_dataset
 from tests.swarm.data.corpus.runs import new, write_rows
 from tests.swarm.huggingface.families import FAMILIES, write_family
 from tests.swarm.huggingface.folders import transformers

@@ -25,7 +25,6 @@ from murmura.protocols.pipeline.view import Record, unpack_ids
 from murmura.protocols.run import DeadlineSpec, RunSpec
 from murmura.swarm.calls import Answer, Guard, Incoming, Rates
 from murmura.swarm.calls.endpoints import Endpoints
-from murmura.swarm.pipeline.hooks import PeerHooks
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from murmura.swarm.pipeline.services import (
@@ -35,6 +34,7 @@ from murmura.swarm.pipeline.services import (
     open_peer,
     wire_of,
 )
+from murmura.swarm.pipeline.stage.hooks import PeerHooks
 from murmura.swarm.resources import Resources, open_resources
 from murmura.swarm.state.initial import InitialState
 from tests.fakes.host import MemoryHost, MemoryNetwork

@@ -31,7 +31,7 @@ from murmura.protocols.pipeline.view import Ballot, Member, MemberTally, Record,
 from murmura.protocols.schema import encode
 from murmura.protocols.state_calls import StateCall
 from murmura.swarm.calls import CallError
-from murmura.swarm.pipeline.stage_state import StageState
+from murmura.swarm.pipeline.stage.state import StageState
 from tests import virtual_time
 from tests.swarm.pipeline.small_swarm import open_swarm, small_run
 from tests.swarm.pipeline.strangers import STRANGER_ID, Stranger, stranger_at

@@ -6,7 +6,7 @@ import dataclasses
 
 import pytest
 
-from murmura.swarm.pipeline.pace import Pace
+from murmura.swarm.pipeline.stage.throughput import PassTimes
 from tests import virtual_time
 from tests.swarm.pipeline.small_swarm import open_swarm, small_run
 
@@ -37,7 +37,7 @@ def test_a_member_of_the_crowded_stage_moves_to_the_other_and_serves_it() -> Non
 
 
 def test_a_pace_is_that_of_the_last_microbatches_both_ways() -> None:
-    pace = Pace()
+    pace = PassTimes()
     pace.took("forward", 9.0, 1)
     for _ in range(200):
         pace.took("forward", 0.2, 2)
@@ -48,7 +48,7 @@ def test_a_pace_is_that_of_the_last_microbatches_both_ways() -> None:
 
 
 def test_the_last_stage_goes_both_ways_at_once() -> None:
-    pace = Pace()
+    pace = PassTimes()
     for _ in range(16):
         pace.took("loss", 0.5, 1)
     assert pace.microbatches_per_second == pytest.approx(2.0)

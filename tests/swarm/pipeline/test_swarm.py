@@ -16,9 +16,9 @@ from murmura.protocols.pipeline.messages import Accept, Accepted, Records, Reduc
 from murmura.protocols.run import AdamWSpec, RunSpec
 from murmura.protocols.state_calls import StateCall
 from murmura.swarm.export.single_file import load_model
-from murmura.swarm.pipeline import hosted_stage
 from murmura.swarm.pipeline.export import export_run
 from murmura.swarm.pipeline.reference import parameter_difference
+from murmura.swarm.pipeline.stage import model as hosted_stage
 from murmura.swarm.state.snapshot import Snapshot
 from tests import virtual_time
 from tests.swarm.pipeline.small_swarm import (

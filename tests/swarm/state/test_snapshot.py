@@ -13,7 +13,7 @@ from torch import Tensor
 
 from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
 from murmura.protocols.schema import encode
-from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.state.manifest import Manifest, manifest_untrusted
 from murmura.swarm.state.snapshot import Restore, Snapshot, expected_specs
 from tests.swarm.tiny import tiny_run

@@ -11,7 +11,7 @@ from typing import Any
 from torch import Tensor
 
 from murmura.node.cli import main
-from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.stage.model import HostedStage
 
 
 def compute_wrongly() -> None:

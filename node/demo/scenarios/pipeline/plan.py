@@ -12,7 +12,7 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.sampler import Dataset
-from murmura.swarm.pipeline.data import dataset_of
+from murmura.swarm.pipeline.trainer.data import dataset_of
 
 STEPS: Final = 120
 STAGES: Final = 3

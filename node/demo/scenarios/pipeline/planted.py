@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from murmura.node.cli import main
-from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.stage.model import HostedStage
 
 _AFTER_VERSION: Final = 2
 """Skips the first steps, where the optimizer has no scale yet and every update looks large."""

@@ -19,8 +19,8 @@ from murmura.swarm.data.legacy.sampler import Dataset
 from murmura.swarm.data.legacy.text import read_run_text
 from murmura.swarm.data.sequences import TokenBatch
 from murmura.swarm.export.single_file import load_model, sample
-from murmura.swarm.pipeline.data import dataset_of
 from murmura.swarm.pipeline.reference import held_out_loss, parameter_difference, train_reference
+from murmura.swarm.pipeline.trainer.data import dataset_of
 from murmura.swarm.system.calls import usable_cores
 
 _PROMPT: Final = b"def "

@@ -32,7 +32,7 @@ from murmura.node.demo.watching import Watch
 from murmura.node.host.limits import processor
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.swarm.pipeline.journal import read_journal
+from murmura.swarm.pipeline.recovery.journal import read_journal
 from murmura.swarm.system.readings import process_age_s
 
 PLANTED: Final = (sys.executable, "-P", "-m", "murmura.node.demo.scenarios.pipeline.planted")

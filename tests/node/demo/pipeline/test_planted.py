@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from murmura.node.demo.scenarios.pipeline import planted
-from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.stage.model import HostedStage
 from tests.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 
 

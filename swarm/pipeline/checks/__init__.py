@@ -1,0 +1,1 @@
+"""Recomputing other members' work, to find those whose results are wrong."""

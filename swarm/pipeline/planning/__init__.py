@@ -1,0 +1,1 @@
+"""Memory, traffic and speed of a pipeline, for placement and for `murmura plan`."""

@@ -1,0 +1,60 @@
+"""The memory forecast for each stage of a pipeline. Does not import torch."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from murmura.protocols.frames import DTYPE_BYTES
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.mode_info import Forecast
+from murmura.swarm.models import footprint
+from murmura.swarm.models.cut import Cut
+from murmura.swarm.models.footprint import parameters_of as parameters_of
+from murmura.swarm.pipeline.transfer.shapes import as_sent, input_spec, stage_cut
+
+
+def forecast(run: RunSpec) -> tuple[Forecast, ...]:
+    """Return each stage's memory forecast, or () for a model whose size only its own code can compute."""
+    if not isinstance(run.model, footprint.Transformer):
+        return ()
+    return tuple(
+        replace(forecast_of(run, stage_cut(run, stage)), name=f"stage {stage}", stage=stage)
+        for stage in range(pipeline_of(run).stages)
+    )
+
+
+def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
+    """Return the memory forecast for a stage with these layers."""
+    model = run.model
+    assert isinstance(model, footprint.Transformer)
+    vector = footprint.trained_parameters(model, cut) * DTYPE_BYTES[model.dtype]
+    weights = footprint.frozen_bytes(model, cut) + vector
+    device = weights + 2 * vector  # the accumulated gradient, and that of the current call
+    device += footprint.buffer_bytes(model)
+    host = int((1 + footprint.optimizer_vectors(run.optimizer)) * vector)  # and the reduced one
+    host += footprint.copied_bytes(vector)
+    activations = footprint.Activations.of(model, cut)
+    tokens = run.training.batch * model.context
+    microbatch = tokens // pipeline_of(run).microbatches
+    return Forecast(
+        "a stage",
+        parameters_of(model, cut),
+        memory_bytes=device + host,
+        device_bytes=device,
+        host_bytes=max(weights, host + 2 * vector),  # the optimizer step stays on the host
+        activation_bytes_min=activations.size_within(microbatch, 0),
+        activation_bytes_max=activations.size(
+            microbatch if cut.is_last else tokens, footprint.Savings()
+        ),
+        trainer_bytes=_retained_bytes(run),
+    )
+
+
+def _retained_bytes(run: RunSpec) -> int:
+    """Return a trainer's share of the tensors that are kept until a step commits, with one node per stage."""
+    pipeline = pipeline_of(run)
+    boundary = sum(spec.byte_count for spec in as_sent(run, input_spec(run, 1, 1)))
+    microbatch = 2 * (pipeline.stages - 1) * boundary
+    microbatch += footprint.batch_bytes(pipeline.model, pipeline.sequences)
+    return microbatch * -(-pipeline.microbatches // pipeline.stages)

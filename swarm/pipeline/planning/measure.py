@@ -1,0 +1,67 @@
+"""Measures this machine's throughput at each stage, for `murmura bench`. Imports torch."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from typing import Final
+
+import torch
+from torch import Tensor
+
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.measuring import Measured, rate
+from murmura.swarm.pipeline.stage.model import HostedStage, open_stage
+from murmura.swarm.pipeline.transfer.shapes import input_spec, target_spec
+
+_STEPS: Final = 2
+"""The first step allocates the optimizer's state."""
+_SPARE_BYTES: Final = 1 << 40
+"""One microbatch's activations fit on any machine that can hold the stage."""
+
+
+def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") -> Iterator[Measured]:
+    """Yield each stage's samples per second, including forward passes, backward passes and optimizer steps.
+
+    It needs no data. Raises DeviceError.
+    """
+    pipeline = pipeline_of(run)
+    for stage in range(pipeline.stages):
+        hosted = open_stage(run, stage, device, _SPARE_BYTES)
+        microbatch_s = 1 / rate(_microbatch(hosted), seconds / pipeline.stages)
+        step_s = min(_step_s(hosted) for _ in range(_STEPS))
+        del hosted  # two stages may not fit
+        each_s = microbatch_s + step_s / pipeline.microbatches
+        yield Measured(f"stage {stage}", pipeline.sequences / each_s, "samples/s")
+
+
+def _step_s(hosted: HostedStage) -> float:
+    began_s = time.perf_counter()
+    hosted.apply_step(hosted.gradient() / 2, clip_scale=1.0, step=hosted.version)
+    return time.perf_counter() - began_s
+
+
+def _microbatch(hosted: HostedStage) -> Callable[[], object]:
+    """Return a function that runs one microbatch's forward and backward passes at a stage."""
+    run = hosted.run
+    stage = hosted.stage
+    x = _random(input_spec(run, stage, 1).dtype, input_spec(run, stage, 1).shape)
+    if hosted.is_last:
+        targets = _random(target_spec(run, 1).dtype, target_spec(run, 1).shape)
+        if run.has_examples:
+            targets[:, 0].view(torch.float32).fill_(targets.size(1))
+        return lambda: hosted.loss(x, targets, count=True)
+    grad_y = torch.zeros_like(hosted.forward(x))
+
+    def both() -> object:
+        hosted.forward(x, key=0)
+        return hosted.backward(x, grad_y, count=True, key=0)
+
+    return both
+
+
+def _random(dtype: str, shape: tuple[int, ...]) -> Tensor:
+    if dtype in ("uint8", "int32"):
+        return torch.randint(0, 256, shape, dtype=getattr(torch, dtype))
+    return torch.randn(shape, dtype=getattr(torch, dtype))

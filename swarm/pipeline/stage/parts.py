@@ -1,0 +1,55 @@
+"""Stages as named model parts, such as `stage/2`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from torch import Tensor
+
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.swarm.hosting.module import STEP
+from murmura.swarm.models.registry import build_outline
+from murmura.swarm.pipeline.stage.model import HostedStage
+from murmura.swarm.pipeline.transfer.shapes import stage_cut
+from murmura.swarm.state.part import Part
+from murmura.swarm.state.snapshot import expected_specs
+
+
+def part_name(stage: int) -> str:
+    return f"stage/{stage}"
+
+
+def stage_part(hosted: HostedStage) -> Part:
+    """Describe the stage as it is now."""
+
+    def snapshot() -> tuple[int, Mapping[str, Tensor]]:
+        tensors = hosted.snapshot()
+        return int(tensors[STEP]), tensors
+
+    return Part(
+        part_name(hosted.stage),
+        hosted.version,
+        snapshot,
+        hosted.load,
+        live=lambda: (hosted.version, hosted.state()),
+    )
+
+
+def stage_specs(hosted: HostedStage) -> dict[str, TensorSpec]:
+    """Describe the tensors in a snapshot of this stage."""
+    return expected_specs(hosted.state())
+
+
+def parameter_specs(run: RunSpec, stage: int) -> dict[str, TensorSpec]:
+    """Describe a stage's trained parameters without loading it. Raises DataError."""
+    model = pipeline_of(run).model
+    cut = stage_cut(run, stage)
+    if isinstance(model, HuggingFaceSpec):
+        from murmura.swarm.huggingface.opening import stage_outline
+
+        named = stage_outline(model, cut).named_parameters()
+    else:
+        named = build_outline(model, cut).named_parameters()
+    return expected_specs({name: p for name, p in named if p.requires_grad})

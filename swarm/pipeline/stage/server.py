@@ -1,0 +1,194 @@
+"""The async interface of a hosted stage. Calls wait in the compute thread's queue, and compatible ones are batched.
+
+Each call names its step. That is checked when the work starts, because an optimizer step may be queued before it.
+"""
+
+from __future__ import annotations
+
+import functools
+import time
+from collections.abc import Callable, Hashable, Sequence
+from dataclasses import dataclass
+from itertools import accumulate
+from typing import TypeVar
+
+import outcome
+import torch
+from torch import Tensor
+
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.device import release_cache
+from murmura.swarm.hosting.errors import (
+    ClosedError,
+    NonFiniteError,
+    StepAheadError,
+    StepPassedError,
+)
+from murmura.swarm.pipeline.stage.model import HostedStage, LossResult
+from murmura.swarm.pipeline.stage.throughput import Pass, PassTimes
+from murmura.swarm.pipeline.transfer.shapes import microbatches_of
+
+Whole = TypeVar("Whole")
+Result = TypeVar("Result")
+
+
+@dataclass(frozen=True, slots=True)
+class _Call:
+    tensors: tuple[Tensor, ...]
+    """x, then grad_y or targets where the kind of call has them; (B, ...) each."""
+    step: int | None
+    microbatches: int
+
+
+class StageServer:
+    """One hosted stage on one compute thread.
+
+    Every method can raise BusyError and ClosedError. Calls can also raise StepPassedError, StepAheadError and NonFiniteError.
+    After any of these, nothing was counted. The caller must validate inputs (`shapes`, `tensor_untrusted`).
+    """
+
+    def __init__(self, stage: HostedStage, compute: ComputeThread) -> None:
+        self.stage = stage
+        self.pace = PassTimes()
+        self._compute = compute
+        self._joins = True
+        """Whether calls are batched. It is cleared when a batch runs out of memory."""
+
+    async def forward(self, x: Tensor, *, step: int, key: Hashable | None = None) -> Tensor:
+        """See HostedStage.forward. Cached calls are not batched, because each needs its own graph."""
+        call = self._prepare((x,), step)
+        compute = self._timed("forward", functools.partial(self.stage.forward, key=key))
+        return await self._submit(("forward", key), call, compute, _split_rows)
+
+    async def backward(
+        self,
+        x: Tensor,
+        grad_y: Tensor,
+        *,
+        step: int,
+        count: bool,
+        key: Hashable | None = None,
+        on_counted: Callable[[], None] | None = None,
+    ) -> Tensor | None:
+        """See HostedStage.backward.
+
+        Args:
+          on_counted: Called on trio's thread once this call's gradient is in the sum, before the result of any later
+            work arrives. Must not raise.
+        """
+        backward = functools.partial(self.stage.backward, count=count, key=key)
+        compute = self._timed("backward", backward)
+        call = self._prepare((x, grad_y), step)
+        return await self._submit(
+            ("backward", count, key), call, compute, _split_optional_rows, on_counted
+        )
+
+    async def loss(
+        self,
+        x: Tensor,
+        targets: Tensor,
+        *,
+        step: int,
+        count: bool,
+        on_counted: Callable[[], None] | None = None,
+    ) -> LossResult:
+        """See HostedStage.loss; `on_counted` as in `backward`."""
+        compute = self._timed("loss", functools.partial(self.stage.loss, count=count))
+        call = self._prepare((x, targets), step)
+        return await self._submit(("loss", count), call, compute, _split_losses, on_counted)
+
+    async def evaluate(
+        self, x: Tensor, targets: Tensor, *, step: int | None = None
+    ) -> tuple[float, ...]:
+        """See HostedStage.evaluate. Without `step`, it uses the parameters in place when the work starts."""
+        call = self._prepare((x, targets), step)
+        return await self._submit(("evaluate",), call, self.stage.evaluate, _split_values)
+
+    async def exclusive(self, fn: Callable[..., Result], *args: object) -> Result:
+        """Run `fn` on the compute thread, ordered with the calls: to read the gradient, step, snapshot or load."""
+        return await self._compute.run_own(fn, *args)
+
+    def _prepare(self, tensors: tuple[Tensor, ...], step: int | None) -> _Call:
+        return _Call(tensors, step, microbatches_of(self.stage.run, tensors[0].size(0)))
+
+    async def _submit(
+        self,
+        kind: tuple[object, ...],
+        call: _Call,
+        compute: Callable[..., Whole],
+        split: Callable[[Whole, Sequence[_Call]], Sequence[Result]],
+        on_value: Callable[[], None] | None = None,
+    ) -> Result:
+        x = call.tensors[0]
+        key = (self.stage.stage, *kind, call.step, x.dtype, tuple(x.shape[1:]))
+        work = functools.partial(self._together, compute, split)
+        return await self._compute.run_joined(
+            work, call, key=key if self._joins else None, size=call.microbatches, on_value=on_value
+        )
+
+    # --- in the compute thread ---------------------------------------------------------------------------------
+
+    def _timed(self, kind: Pass, compute: Callable[..., Whole]) -> Callable[..., Whole]:
+        def timed(x: Tensor, *others: Tensor) -> Whole:
+            since_s = time.perf_counter()
+            whole = compute(x, *others)
+            microbatches = microbatches_of(self.stage.run, x.size(0))
+            self.pace.took(kind, time.perf_counter() - since_s, microbatches)
+            return whole
+
+        return timed
+
+    def _together(
+        self,
+        compute: Callable[..., Whole],
+        split: Callable[[Whole, Sequence[_Call]], Sequence[Result]],
+        calls: Sequence[_Call],
+    ) -> Sequence[outcome.Outcome[Result]]:
+        self._check_step(calls[0].step)
+        if len(calls) == 1:
+            try:
+                whole = self.stage.retrying(lambda: compute(*calls[0].tensors))
+            except (NonFiniteError, ClosedError) as error:
+                return [outcome.Error(error)]
+            return [outcome.Value(result) for result in split(whole, calls)]
+        columns = zip(*(call.tensors for call in calls), strict=True)
+        counted = self.stage.counted
+        try:
+            whole = compute(*(torch.cat(column) for column in columns))
+            return [outcome.Value(result) for result in split(whole, calls)]
+        except NonFiniteError:
+            pass  # one caller's non-finite values must not fail the other calls
+        except torch.OutOfMemoryError:
+            if self.stage.counted != counted:
+                raise
+            self._joins = False
+        if not self._joins:
+            release_cache(self.stage.device)
+        return [self._together(compute, split, [call])[0] for call in calls]
+
+    def _check_step(self, step: int | None) -> None:
+        here = self.stage.version
+        if step is not None and step != here:
+            raise (StepPassedError if step < here else StepAheadError)(asked=step, here=here)
+
+
+def _split_rows(whole: Tensor, calls: Sequence[_Call]) -> Sequence[Tensor]:
+    return torch.split(whole, [call.tensors[0].size(0) for call in calls])
+
+
+def _split_optional_rows(whole: Tensor | None, calls: Sequence[_Call]) -> Sequence[Tensor | None]:
+    return [None] * len(calls) if whole is None else _split_rows(whole, calls)
+
+
+def _split_values(whole: Sequence[float], calls: Sequence[_Call]) -> Sequence[tuple[float, ...]]:
+    ends = list(accumulate(call.microbatches for call in calls))
+    return [
+        tuple(whole[end - call.microbatches : end]) for call, end in zip(calls, ends, strict=True)
+    ]
+
+
+def _split_losses(whole: LossResult, calls: Sequence[_Call]) -> Sequence[LossResult]:
+    pairs = zip(
+        _split_values(whole.losses, calls), _split_optional_rows(whole.grad_x, calls), strict=True
+    )
+    return [LossResult(losses, grad_x) for losses, grad_x in pairs]

@@ -1,0 +1,1 @@
+"""Tensors in flight between stages: their shapes, their encoding and their delivery."""

@@ -1,0 +1,72 @@
+"""Encodes and decodes the activations and gradients between stages. `shapes` defines the wire format."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import torch
+from torch import Tensor
+
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.swarm.averaging.codecs import CODECS, Codec, Int8
+from murmura.swarm.calls import WireTensor
+from murmura.swarm.data.sequences import IGNORED
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.pipeline.transfer.shapes import BLOCK, as_sent
+from murmura.swarm.tensors.wire import check_finite_untrusted, tensor_untrusted, to_wire
+
+_CODECS: Final[dict[str, Codec]] = {"bfloat16": CODECS["bfloat16"], "int8": Int8(BLOCK)}
+
+
+class Boundary:
+    """The codec between the stages of one run."""
+
+    def __init__(self, run: RunSpec, thread: ComputeThread) -> None:
+        self._run = run
+        self._thread = thread
+        self._codec = _CODECS.get(pipeline_of(run).activations)
+
+    async def pack(self, tensor: Tensor) -> tuple[WireTensor, ...]:
+        """Encode activations or their gradient for the wire. Raises ClosedError."""
+        if self._codec is None:
+            return (to_wire(tensor),)
+        return await self._thread.run_own(self._encode, tensor)
+
+    def _encode(self, tensor: Tensor) -> tuple[WireTensor, ...]:
+        assert self._codec is not None
+        return self._codec.encode(tensor.reshape(-1).to(torch.float32))
+
+    def unpack_untrusted(self, sent: Sequence[WireTensor], wanted: TensorSpec, what: str) -> Tensor:
+        """Validate and decode a received tensor, on a codec thread. Raises RemoteProtocolError only."""
+        specs = as_sent(self._run, wanted)
+        if len(sent) != len(specs):
+            raise RemoteProtocolError(f"{what} must come as {len(specs)} tensors")
+        if self._codec is None or specs == (wanted,):
+            tensor = tensor_untrusted(sent[0], wanted, what)
+            if tensor.dtype is torch.int32:
+                self._check_tokens_untrusted(tensor, what)
+            return tensor
+        if tuple(tensor.spec for tensor in sent) != specs:
+            raise RemoteProtocolError(f"{what} must come as {self._codec.name}")
+        dtype = getattr(torch, wanted.dtype)
+        tensor = self._codec.decode(sent, specs[0].shape[0]).to(dtype).view(wanted.shape)
+        check_finite_untrusted(tensor, what)
+        return tensor
+
+    def _check_tokens_untrusted(self, tokens: Tensor, what: str) -> None:
+        """Refuse tokens that would index outside the model's matrices. Raises RemoteProtocolError."""
+        model = self._run.model
+        if not isinstance(model, HuggingFaceSpec):
+            return
+        valid = tokens < model.vocabulary
+        if what != "targets":
+            valid &= ~tokens < model.vocabulary
+        elif self._run.has_examples:
+            valid &= (tokens >= 0) | (tokens == IGNORED)
+            valid[:, 0] = tokens[:, 0].view(torch.float32).isfinite()  # the mean number of targets
+        if not valid.all():
+            raise RemoteProtocolError(f"{what} has tokens outside the model's vocabulary")

@@ -1,0 +1,160 @@
+"""Generate the samples and the final score that `murmura status` shows, through the stages."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+from torch import Tensor
+
+from murmura.protocols.answers import Answers
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run.chat import ChatFormat
+from murmura.protocols.run.model import LayeredModelSpec
+from murmura.protocols.schema import encode
+from murmura.protocols.shown import shown
+from murmura.protocols.staged_inference.route import GenerationError
+from murmura.swarm.answers.asking import ask_in_turn
+from murmura.swarm.answers.sampled import deadline_after, sampled_answers
+from murmura.swarm.data.corpus.split import Corpus
+from murmura.swarm.data.sequences import RunText
+from murmura.swarm.huggingface.chat import format_of
+from murmura.swarm.huggingface.codec import TokenCodec
+from murmura.swarm.huggingface.language_model import language_model
+from murmura.swarm.inference.byte_model import byte_model
+from murmura.swarm.inference.completion import continue_text
+from murmura.swarm.inference.model import SlidingSession
+from murmura.swarm.inference.sampling import Sampling
+from murmura.swarm.learner.preview import chat_format_of, prompt_of, taught_part
+from murmura.swarm.learner.sample import write_sample
+from murmura.swarm.staged_inference.client import GenerationClient
+
+log = logging.getLogger(__name__)
+
+_SECONDS_MAX: Final = 30.0
+"""Longer than in other modes, because each token waits for training calls."""
+_SHARE: Final = 0.05
+"""Fraction of the run's time for the samples of all members."""
+_RETRIES_S: Final = (2.0, 10.0, 60.0)
+
+
+class Samples:
+    """Samples after validations, if it is time to, and at the end.
+
+    They follow training instead of holding one step, which would make each stage copy its parameters.
+    """
+
+    def __init__(self) -> None:
+        self.latest: dict[str, Any] | None = None
+        self.latest_taught: dict[str, Any] | None = None
+        self._due = trio.Event()
+        self._next_s = 0.0
+
+    def request(self, *, last: bool) -> None:
+        if last or trio.current_time() >= self._next_s:
+            self._due.set()
+
+    async def run(self, run: RunSpec, text: RunText, client: GenerationClient) -> None:
+        """Never raises: training does not depend on samples."""
+        try:
+            await self._due.wait()
+            writer = await trio.to_thread.run_sync(
+                _StageWriter, run, text, client, abandon_on_cancel=True
+            )
+            while not await self._sample(writer, client):
+                await self._due.wait()
+        except Exception:
+            log.exception("no samples")
+
+    async def _sample(self, writer: _StageWriter, client: GenerationClient) -> bool:
+        """Return whether the final model has given its sample."""
+        for retry_s in _RETRIES_S:
+            began_s = trio.current_time()
+            self._due = trio.Event()
+            self._next_s = began_s + _SECONDS_MAX / _SHARE
+            try:
+                swarm = client.swarm()
+                writer.pinned = swarm.step == swarm.last_step
+                write = partial(
+                    write_sample, writer, seconds_max=_SECONDS_MAX / len(writer.prompts)
+                )
+                sample, *taught = [await trio.to_thread.run_sync(write, p) for p in writer.prompts]
+            except GenerationError as error:
+                log.debug("no sample: %s", error)
+                await trio.sleep(retry_s)
+                continue
+            members = sum(map(len, swarm.replicas))
+            self._next_s = began_s + (trio.current_time() - began_s) * members / _SHARE
+            self.latest = {"step": swarm.step, **encode(sample)}
+            self.latest_taught = {"step": swarm.step, **encode(taught[0])} if taught else None
+            log.info("sample: step=%d text=%s", swarm.step, shown(sample.text))
+            return writer.pinned
+        return False
+
+
+async def score_answers(
+    run: RunSpec, text: RunText, client: GenerationClient, training_s: float
+) -> Answers | None:
+    """Score the final model of a run on conversations. Raises GenerationError."""
+    deadline_s = deadline_after(training_s)
+    chat = format_of(run.data)
+
+    def score() -> Answers | None:
+        assert isinstance(run.model, HuggingFaceSpec)
+        assert isinstance(text, Corpus)
+        assert isinstance(chat, ChatFormat)
+        session = partial(_ThreadSession, client, pinned=True)
+        model = language_model(Path(run.model.folder), session, chat)
+        assert isinstance(model.codec, TokenCodec)
+        return sampled_answers(
+            text,
+            model.codec.tokenizer,
+            chat,
+            partial(ask_in_turn, model),
+            step=run.training.steps,
+            deadline_s=deadline_s,
+        )
+
+    return await trio.to_thread.run_sync(score)
+
+
+class _StageWriter:
+    """A `Writer` for a worker thread."""
+
+    def __init__(self, run: RunSpec, text: RunText, client: GenerationClient) -> None:
+        self.pinned = False
+        self._client = client
+        model = run.model
+        assert isinstance(model, LayeredModelSpec)
+        if isinstance(model, HuggingFaceSpec):
+            self._model = language_model(Path(model.folder), self._open, chat_format_of(run, text))
+        else:
+            self._model = byte_model(partial(SlidingSession, self._open, model.context))
+        tokenizer = getattr(self._model.codec, "tokenizer", None)
+        parts = (text, taught_part(text))
+        self.prompts = [prompt_of(run, part, tokenizer) for part in parts if part is not None]
+
+    def written(self, prompt: str, *, length: int, seed: int | None = None) -> Iterator[str]:
+        return continue_text(self._model, prompt, Sampling(seed=seed), length=length)
+
+    def _open(self) -> _ThreadSession:
+        return _ThreadSession(self._client, pinned=self.pinned)
+
+
+class _ThreadSession:
+    def __init__(self, client: GenerationClient, *, pinned: bool) -> None:
+        self.step: int | None = None
+        self._client = client
+        self._number = trio.from_thread.run_sync(partial(client.open, pinned=pinned))
+
+    def feed(self, tokens: Sequence[int]) -> Tensor:
+        prediction = trio.from_thread.run(self._client.feed, self._number, tokens)
+        self.step = prediction.step
+        return prediction.dense(self._client.shapes.vocabulary)
+
+    def close(self) -> None:
+        trio.from_thread.run_sync(self._client.close, self._number)

@@ -1,0 +1,201 @@
+"""Answer the `generate` service for the stage that this node hosts."""
+
+from __future__ import annotations
+
+import logging
+import weakref
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import torch
+import trio
+
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run.model import LayeredModelSpec
+from murmura.protocols.staged_inference.calls import (
+    Call,
+    FeedCall,
+    ReleaseCall,
+    Shapes,
+    call_untrusted,
+)
+from murmura.protocols.staged_inference.sessions import RefusedError, Sessions
+from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.errors import BusyError, ClosedError, NonFiniteError
+from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.staged_inference.decoder import CacheSize, Decoder
+from murmura.swarm.staged_inference.models import Cache
+from murmura.swarm.staged_inference.tensors import check_untrusted
+
+log = logging.getLogger(__name__)
+
+_SWEEP_S: Final = 2.0
+
+
+@dataclass(frozen=True, slots=True)
+class Hosting:
+    """A stage whose parameters are those of a committed step."""
+
+    hosted: HostedModule
+    stage: int
+    term: int
+    is_host: Callable[[PeerID], bool]
+    """Whether a member hosts any stage."""
+
+
+@dataclass(slots=True)
+class _Served:
+    """What is discarded when the node replaces its stage."""
+
+    hosted: weakref.ref[HostedModule]
+    sessions: Sessions[Cache]
+    decoder: Decoder
+    size: CacheSize | None = None
+
+
+class GenerationServer:
+    """Used on the event loop, except for `before_step`.
+
+    Args:
+      hosting: returns the stage, or None while there is none.
+      refuses_work: why the node takes no work now, or None.
+      cache_bytes: the quota for KV caches; 0 opts out.
+    """
+
+    def __init__(
+        self,
+        model: LayeredModelSpec,
+        shapes: Shapes,
+        compute: ComputeThread,
+        *,
+        hosting: Callable[[], Hosting | None],
+        refuses_work: Callable[[], str | None],
+        cache_bytes: int,
+        folder: Path | None,
+    ) -> None:
+        self._model = model
+        self._shapes = shapes
+        self._compute = compute
+        self._hosting = hosting
+        self._refuses_work = refuses_work
+        self._cache_bytes = cache_bytes
+        self._folder = folder
+        self._served: _Served | None = None
+        self._unavailable = (
+            "" if cache_bytes else "this node was started with `murmura run --no-generate`"
+        )
+        self._tokens = 0
+
+    def status(self) -> dict[str, int]:
+        served = self._served
+        return {
+            "generation_sessions": len(served.sessions) if served else 0,
+            "generation_cache_bytes": served.sessions.cache_bytes if served else 0,
+            "generation_weight_copies": len(served.decoder.copies) if served else 0,
+            "generation_tokens": self._tokens,
+        }
+
+    async def run(self) -> None:
+        """Free expired sessions and unused copies until cancelled."""
+        while True:
+            await trio.sleep(_SWEEP_S)
+            if self._served is not None:
+                self._served.sessions.expire(trio.current_time())
+                if set(self._served.decoder.copies) - self._served.sessions.steps:
+                    await self._compute.run_own(_prune, self._served)
+
+    def before_step(self, hosted: HostedModule) -> None:
+        """Keep the parameters if a session needs them. On the compute thread."""
+        if (served := self._served) is not None and served.hosted() is hosted:
+            _prune(served)
+            if hosted.version in served.sessions.steps:
+                served.decoder.keep(hosted)
+
+    async def answer(self, incoming: Incoming) -> Answer:
+        """The handshake has checked that the peer belongs to the run."""
+        return await self.serve(incoming.peer, call_untrusted(incoming.message), incoming.tensors)
+
+    async def serve(self, peer: PeerID, call: Call, tensors: Sequence[WireTensor]) -> Answer:
+        """Raises Refusal and RemoteProtocolError."""
+        try:
+            return await self._serve(peer, call, tensors)
+        except RefusedError as error:
+            raise Refusal(error.code, str(error)) from error
+        except DataError as error:
+            self._unavailable = "this model cannot use a KV cache in stages; use `murmura export`"
+            log.warning("generation is off: %s", error)
+            raise Refusal("not-here", self._unavailable) from error
+        except NonFiniteError as error:
+            raise Refusal("diverged", str(error)) from error
+        except torch.OutOfMemoryError as error:
+            raise Refusal("busy", "this node is out of memory") from error
+        except (BusyError, ClosedError) as error:
+            raise Refusal("failed", str(error)) from error
+
+    async def _serve(self, peer: PeerID, call: Call, tensors: Sequence[WireTensor]) -> Answer:
+        if isinstance(call, ReleaseCall):
+            if self._served is not None:
+                self._served.sessions.release(peer, call.session)
+            return Answer()
+        if self._unavailable:
+            raise Refusal("not-here", self._unavailable)
+        if (reason := self._refuses_work()) is not None:
+            raise Refusal("draining", reason)
+        hosting = self._hosting()
+        if hosting is None or hosting.stage != call.stage:
+            raise Refusal("failed", f"this node has not loaded stage {call.stage}")
+        if hosting.term != call.weights.term:
+            raise Refusal("step-passed", "the run has restarted from a checkpoint")
+        served = self._served_for(hosting)
+        hosted = hosting.hosted
+        if isinstance(call, FeedCall):
+            return Answer(None, await self._feed(served, hosted, peer, call, tensors))
+        served.sessions.hold(
+            trio.current_time(), peer, call, step=hosted.version, hosts=hosting.is_host(peer)
+        )
+        return Answer()
+
+    def _served_for(self, hosting: Hosting) -> _Served:
+        hosted = hosting.hosted
+        if self._served is None or self._served.hosted() is not hosted:
+            self._served = _Served(
+                weakref.ref(hosted),
+                Sessions(bytes_max=self._cache_bytes, parameter_bytes=hosted.flat.nbytes),
+                Decoder(self._model, self._shapes, hosting.stage, self._folder),
+            )
+        return self._served
+
+    async def _feed(
+        self,
+        served: _Served,
+        hosted: HostedModule,
+        peer: PeerID,
+        call: FeedCall,
+        tensors: Sequence[WireTensor],
+    ) -> Sequence[WireTensor]:
+        shapes = self._shapes
+        sessions = served.sessions
+        check_untrusted(tensors, shapes.inputs(call.stage, call.count), shapes.vocabulary)
+        if served.size is None:
+            served.size = await self._compute.run(served.decoder.measure, hosted)
+        size = served.size
+        if call.position + call.count > size.context:
+            raise Refusal("not-here", f"the model's context is {size.context} tokens")
+        session = sessions.begin(peer, call, step=hosted.version, token_bytes=size.token_bytes)
+        cache = None
+        try:
+            cache, output = await self._compute.run(
+                served.decoder.feed, hosted, session.cache, call.weights.step, tensors[0]
+            )
+        finally:
+            sessions.finish(trio.current_time(), session, cache)
+        self._tokens += call.count
+        return output
+
+
+def _prune(served: _Served) -> None:
+    served.decoder.prune(served.sessions.steps)

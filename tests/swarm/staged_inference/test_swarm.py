@@ -1,0 +1,208 @@
+"""Generation between real pipeline peers, on the in-memory network and in virtual time."""
+
+import dataclasses
+import functools
+import math
+import random
+from contextlib import asynccontextmanager
+
+import pytest
+import torch
+import trio
+
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.replies import Hello
+from murmura.protocols.run import DeadlineSpec
+from murmura.protocols.schema import encode
+from murmura.protocols.staged_inference.calls import GENERATE_SERVICE, FeedCall, HoldCall, Weights
+from murmura.protocols.staged_inference.route import GenerationError
+from murmura.swarm.calls import Caller, CallError
+from murmura.swarm.data.legacy.sampler import TokenStream
+from murmura.swarm.models.registry import build_stage
+from murmura.swarm.pipeline.generation import Generation
+from murmura.swarm.pipeline.services import wire_of
+from murmura.swarm.staged_inference.client import ANSWERS_MAX
+from murmura.swarm.staged_inference.samples import Samples
+from murmura.swarm.tensors.wire import from_wire, to_wire
+from tests import virtual_time
+from tests.swarm.pipeline.small_swarm import open_swarm, small_run
+from tests.swarm.tiny import tiny_dataset, tiny_text
+
+TEXT = list(b"swarm peer")
+
+
+def in_virtual_time(test):
+    @functools.wraps(test)
+    def run(**arguments):
+        virtual_time.run(functools.partial(test, **arguments))
+
+    return run
+
+
+@asynccontextmanager
+async def generating(stages=(0, 1, 1), quotas=(1 << 20,) * 3):
+    """Yield a swarm that does not train yet, and the client of a member without a stage."""
+    run = small_run(replicas=1, steps=3, microbatches=2)
+    async with open_swarm(dataclasses.replace(run, deadlines=DeadlineSpec())) as swarm:
+        for stage, quota in zip((*stages, None), (*quotas, 0), strict=True):
+            node = await swarm.node(train=False, stage=stage, observer=stage is None)
+            await swarm.until(node.serving.is_set)
+            await attach(node, quota)
+        yield swarm, node.generation.client
+
+
+async def attach(node, quota):
+    node.generation = generation = Generation(
+        node.peer, node.resources, random.Random(0), cache_bytes=quota, folder=None
+    )
+    node.peer.hooks.before_step = lambda hosted, record: generation.server.before_step(hosted)
+    await node.swarm.nursery.start(generation.run)
+    await answer_with(node, generation.server.answer)
+
+
+async def answer_with(node, answer):
+    endpoint = dataclasses.replace(node.generation.endpoint, answer=answer)
+    await node.endpoints.open({**wire_of(node.peer), GENERATE_SERVICE: endpoint})
+
+
+async def train(swarm):
+    swarm.nodes[0].peer.train_on(tiny_dataset(swarm.run))
+    await swarm.finished()
+    await swarm.until(lambda: swarm.nodes[-1].peer.ledger.record.step == 3)
+
+
+def count(node, key):
+    return node.generation.server.status()[f"generation_{key}"]
+
+
+def total(swarm, key):
+    return sum(count(node, key) for node in swarm.nodes)
+
+
+def last_stage_in_use(swarm):
+    return max(swarm.nodes[1:3], key=lambda node: count(node, "tokens"))
+
+
+def check(swarm, prediction, step):
+    whole = build_stage(swarm.run.model, 1, 0, swarm.run.seed)
+    if step:
+        whole.load_state_dict(swarm.parameters())
+    assert prediction.step == step
+    torch.testing.assert_close(prediction.dense(256), whole(torch.tensor([TEXT]))[0, -1].float())
+
+
+@pytest.mark.parametrize("fault", ["crash", "cut"])
+@in_virtual_time
+async def test_an_answer_keeps_its_weights_through_training_and_a_failure(fault):
+    async with generating() as (swarm, client):
+        old = client.open()
+        await client.feed(old, TEXT[:4])
+        victim = last_stage_in_use(swarm)
+        await train(swarm)
+        swarm.check_equals_reference()
+        await client.feed(old, TEXT[4:5])
+        assert (total(swarm, "tokens"), total(swarm, "weight_copies")) == (2 * 5, 3)
+        getattr(victim, fault)()
+        with trio.fail_after(swarm.run.deadlines.ceiling_s):
+            check(swarm, await client.feed(old, TEXT[5:]), step=0)
+        victim.crash()
+        check(swarm, await client.feed(new := client.open(), TEXT), step=3)
+        client.close(old)
+        client.close(new)
+        with trio.fail_after(10):  # long before they would expire
+            await swarm.until(lambda: total(swarm, "sessions") + total(swarm, "weight_copies") == 0)
+
+
+@in_virtual_time
+async def test_a_slow_replica_is_awaited_and_one_that_sends_nan_is_replaced():
+    async with generating() as (swarm, client):
+        await client.feed(session := client.open(), TEXT[:4])
+        node = last_stage_in_use(swarm)
+
+        async def answer(incoming):
+            reply = await node.generation.server.answer(incoming)
+            if incoming.message.get("position") == 4:
+                await trio.sleep(2 * swarm.run.deadlines.floor_s)
+            elif reply.tensors:
+                from_wire(reply.tensors[1]).fill_(math.nan)
+            return reply
+
+        await answer_with(node, answer)
+        await client.feed(session, TEXT[4:5])
+        assert total(swarm, "tokens") == 2 * 5
+        check(swarm, await client.feed(session, TEXT[5:]), step=0)
+        assert swarm.nodes[-1].guard.faults() == {node.peer_id: 1}
+
+
+@in_virtual_time
+async def test_opt_out_and_quotas():
+    async with generating(quotas=(1 << 20, 0, 1 << 20)) as (swarm, client):
+        for asking in client, swarm.nodes[0].generation.client, swarm.nodes[1].generation.client:
+            check(swarm, await asking.feed(session := asking.open(), TEXT), step=0)
+            with pytest.raises(GenerationError, match="context is 16 tokens"):
+                await asking.feed(session, TEXT)
+        assert count(swarm.nodes[1], "tokens") == 0
+        for quota, message in (1000, "--generate-cache-mb"), (0, "--no-generate"):
+            await attach(swarm.nodes[2], quota)
+            with pytest.raises(GenerationError, match=message) as caught:
+                await client.feed(client.open(), TEXT)
+            assert caught.value.busy == bool(quota)
+
+
+@in_virtual_time
+async def test_abandoned_sessions_expire_at_the_client_and_at_the_stages(monkeypatch):
+    async with generating() as (swarm, client):
+        await client.feed(client.open(), TEXT)
+        swarm.nodes[-1].crash()
+        assert total(swarm, "cache_bytes") > 0
+        monkeypatch.setattr("murmura.protocols.staged_inference.sessions.IDLE_S", 1.0)
+        monkeypatch.setattr("murmura.swarm.staged_inference.client.IDLE_S", 1.0)
+        other = swarm.nodes[0].generation.client
+        sessions = [other.open() for _ in range(ANSWERS_MAX)]
+        with pytest.raises(GenerationError, match="8 answers"):
+            other.open()
+        await trio.sleep(4.0)
+        assert total(swarm, "cache_bytes") == total(swarm, "sessions") == 0
+        with pytest.raises(GenerationError, match="expired"):
+            await other.feed(sessions[0], TEXT)
+
+
+@in_virtual_time
+async def test_strangers_and_bad_tokens_are_refused():
+    async with generating() as (swarm, client):
+        first = swarm.nodes[0]
+        fields = {"session": 1, "stage": 0, "weights": Weights(swarm.newest.epoch, 0)}
+        host = swarm.network.join(PeerID(b"stranger"))
+        for run in None, RunID(bytes(32)):
+            with pytest.raises(CallError, match="wrong-run"):
+                await Caller(host, hello=Hello(run=run)).call(
+                    first.peer_id, GENERATE_SERVICE, encode(HoldCall(**fields)), deadline_s=5
+                )
+        for tokens in [256], [-1], []:
+            with pytest.raises(GenerationError, match="vocabulary"):
+                await client.feed(client.open(), tokens)
+        await client.call(first.peer_id, HoldCall(**fields), deadline_s=5)
+        for tokens in [256], [-1], [1, 2]:
+            sent = [to_wire(torch.tensor([tokens], dtype=torch.int32))]
+            with pytest.raises(CallError, match="bad-request"):
+                await client.call(
+                    first.peer_id, FeedCall(**fields, position=0, count=1), sent, deadline_s=5
+                )
+        assert count(first, "tokens") == 0
+
+
+@in_virtual_time
+async def test_samples_during_training_and_at_the_end(monkeypatch):
+    monkeypatch.setattr("murmura.swarm.learner.sample.LENGTH_BYTES", 24)
+    async with generating() as (swarm, client):
+        samples = Samples()
+        text = TokenStream(tiny_text(), swarm.run.data)
+        swarm.nursery.start_soon(samples.run, swarm.run, text, client)
+        samples.request(last=False)
+        await swarm.until(lambda: samples.latest)
+        assert samples.latest["step"] == 0
+        await train(swarm)
+        samples.request(last=True)
+        await swarm.until(lambda: samples.latest["step"] == 3)
+        assert samples.latest["prompt"] in tiny_text().decode()
+        assert samples.latest["text"]
