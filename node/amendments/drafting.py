@@ -28,6 +28,7 @@ from murmura.protocols.amendments.standing import Standing
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec
 from murmura.protocols.run.spec import pass_size
+from murmura.protocols.run.traits import Feature
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.state.start import parameters_file
 
@@ -130,10 +131,8 @@ class Drafter:
     def _phase(self, request: Request) -> Phase | None:
         chain = self.chain
         run = self.chain.run
-        if request.rewind is not None and not run.shares_steps:
-            raise ConfigError(
-                f"a {run.mode} run cannot be rewound: its peers count their own steps"
-            )
+        if request.rewind is not None and not run.traits.has(Feature.REWIND):
+            raise ConfigError(run.traits.refusal(run.mode, Feature.REWIND))
         old = chain.phase or Phase(steps=run.training.steps, lr=run.optimizer.lr)
         phase = replace(old, lr=request.lr or old.lr)
         if request.data:

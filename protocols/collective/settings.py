@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from typing import Annotated, ClassVar, Final, Literal
 
 from murmura.protocols.averaging.settings import AveragingSpec
@@ -11,6 +11,7 @@ from murmura.protocols.collective.recipe import RECIPES, Budget
 from murmura.protocols.collective.traits import PLUG_IN, TRAITS, MethodTraits
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.learning import check_learns
+from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
 from murmura.protocols.schema import Fraction, Range, SchemaError, Size
 
 FRAGMENTS_MAX: Final = 256
@@ -23,6 +24,7 @@ VERIFIED_STEPS_MAX: Final = 10
 """
 
 
+@with_earlier_flags
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CollectiveSpec:
     """DiLoCo (arXiv:2311.08105): peers take local steps, then average their outer gradients.
@@ -31,10 +33,11 @@ class CollectiveSpec:
     `training.batch` is each peer's batch per local step.
     """
 
-    SHARES_STEPS: ClassVar[bool] = True
-    CAN_START: ClassVar[bool] = True
-    KEEPS_DATA_LOCAL: ClassVar[bool] = True
-    CAN_VERIFY: ClassVar[bool] = True
+    TRAITS: ClassVar[ModeTraits] = ModeTraits(
+        lacks={Feature.SPLIT_MODEL: "every peer holds the whole model"},
+        # The outer state and an encoded mean. The outer gradient takes memory only if there is room.
+        host_vectors=2.25,
+    )
     ADDED: ClassVar[tuple[str, ...]] = ("aggregate", "recipe", "method", "spot_checks")
 
     local_steps: Annotated[int, Range(1, 1 << 20)] = 30
@@ -141,6 +144,18 @@ class CollectiveSpec:
     def kept_share(self, *, overlapped: bool) -> float:
         """Return the share of its local parameters that a peer keeps when it applies a mean."""
         return self.mixing if overlapped else 0.0
+
+    def refine_traits(self, declared: ModeTraits) -> ModeTraits:
+        """Add what depends on the outer method and the recipe."""
+        lacks = dict(declared.lacks)
+        if not self.recipe:
+            lacks[Feature.SHARDS] = "its peers divide the data only with collective.recipe"
+        return replace(
+            declared,
+            lacks=lacks,
+            needs_gradients=self.traits.needs_gradients,
+            host_vectors=declared.host_vectors + self.traits.extra_vectors,
+        )
 
     def check_run(self, run: RunSpec) -> None:
         """Refuse a model that does not suit the run's data or is not float32, and invalid

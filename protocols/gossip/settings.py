@@ -8,15 +8,25 @@ from typing import Annotated, ClassVar, Literal
 
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.learning import check_learns
+from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
 from murmura.protocols.schema import Fraction, Range, SchemaError
 
 
+@with_earlier_flags
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GossipSpec:
     """Asynchronous gossip averaging with variance correction (arXiv:2404.04616)."""
 
-    CAN_START: ClassVar[bool] = True
-    KEEPS_DATA_LOCAL: ClassVar[bool] = True
+    TRAITS: ClassVar[ModeTraits] = ModeTraits(
+        lacks={
+            Feature.SPLIT_MODEL: "every peer holds the whole model",
+            Feature.SHARDS: "its peers do not divide one order of the data",
+            Feature.VERIFICATION: "there is no common state from which to recompute an update",
+            Feature.REWIND: "its peers count their own steps",
+        },
+        host_vectors=4.0,  # the base, two snapshots and one neighbour's model
+    )
+
     neighbours: Literal["random", "ring", "exponential", "full"] = "random"
     """The topology, which every peer derives from the run's seed."""
     degree: Annotated[int, Range(1, 64)] = 8

@@ -11,17 +11,25 @@ from murmura.protocols.run.data import SharedTextSpec
 from murmura.protocols.run.model import HuggingFaceSpec, LayeredModelSpec
 from murmura.protocols.run.optimizer import AdamWSpec
 from murmura.protocols.run.spec import RunSpec
+from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
 from murmura.protocols.schema import Range, SchemaError, Size
 
 Activations: TypeAlias = Literal["exact", "bfloat16", "int8"]
 
 
+@with_earlier_flags
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PipelineSpec:
     """Pipeline parallelism over replicated stages (SWARM, arXiv:2301.11913)."""
 
-    SHARES_STEPS: ClassVar[bool] = True
-    CAN_START: ClassVar[bool] = True
+    TRAITS: ClassVar[ModeTraits] = ModeTraits(
+        lacks={
+            Feature.OTHER_OPTIMIZERS: "its stages implement only AdamW",
+            Feature.OWN_DATA: "it sends tokens and activations to other members",
+            Feature.IMAGES: "only language models can be split into stages",
+            Feature.VERIFICATION: "replicas check each other, but keep no signed proof",
+        },
+    )
     ADDED: ClassVar[tuple[str, ...]] = (
         "activations",
         "direct",
@@ -63,10 +71,6 @@ class PipelineSpec:
             raise SchemaError("model.link.stages", f"must be pipeline.stages ({self.stages})")
         if not isinstance(run.data, SharedTextSpec):
             raise SchemaError("data.kind", f"a pipeline trains on text, not on {run.data.kind!r}")
-        if not isinstance(run.optimizer, AdamWSpec):
-            raise SchemaError(
-                "optimizer.kind", "must be adamw in a pipeline, with an lr that suits it"
-            )
         if self.stages > model.layers:
             raise SchemaError(
                 "pipeline.stages",

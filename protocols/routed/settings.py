@@ -5,17 +5,32 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final
 
-from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec
+from murmura.protocols.run import OwnDataSpec, RunSpec
+from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
 from murmura.protocols.schema import Range, SchemaError
 
 EXPERTS_MAX: Final = 256
 
 
+@with_earlier_flags
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RoutedSpec:
     """Each member trains a LoRA expert on its own data, and a router picks one for each prompt."""
 
-    KEEPS_DATA_LOCAL: ClassVar[bool] = True
+    TRAITS: ClassVar[ModeTraits] = ModeTraits(
+        lacks={
+            Feature.FULL_TRAINING: "experts are LoRA adapters of a Hugging Face model",
+            Feature.SPLIT_MODEL: "every peer holds the whole model",
+            Feature.SHARED_DATA: "each expert learns one member's data",
+            Feature.SHARDS: "each expert learns one member's data",
+            Feature.IMAGES: "experts are chosen by the text of a prompt",
+            Feature.START: "merging needs experts that start from the same adapters",
+            Feature.VERIFICATION: "other members cannot recompute an update without the data",
+            Feature.BEST_MODEL: "each expert is already published at its best step",
+            Feature.REWIND: "its peers count their own steps",
+        },
+        host_vectors=2.0,  # its own expert's file, and one that is being checked
+    )
 
     experts_max: Annotated[int, Range(1, EXPERTS_MAX)] = 64
     """The most experts of other members that a node stores."""
@@ -23,10 +38,7 @@ class RoutedSpec:
     """Reject an expert that has a parameter of larger magnitude. Trained ones stay below 2."""
 
     def check_run(self, run: RunSpec) -> None:
-        """Require a frozen base model, and data that differs between members."""
-        if not isinstance(run.model, HuggingFaceSpec) or run.model.lora is None:
-            raise SchemaError("model.lora", "experts are LoRA adapters of a Hugging Face model")
-        if not isinstance(run.data, OwnDataSpec):
-            raise SchemaError("data.kind", "must be 'own': each expert learns one member's data")
+        """Refuse a setting that needs a shared model."""
+        assert isinstance(run.data, OwnDataSpec)
         if run.data.fedprox:
             raise SchemaError("data.fedprox", "experts have no shared model to stay close to")

@@ -8,6 +8,7 @@ from murmura.protocols.divergence import NEW_RUN, Background
 from murmura.protocols.loss_limits import BYTE_LOSS, Level, LossLimits
 from murmura.protocols.run.model import ByteTransformerSpec, HuggingFaceSpec
 from murmura.protocols.run.spec import RunSpec
+from murmura.protocols.run.traits import Feature
 from murmura.protocols.validation import ValidationHistory
 
 
@@ -34,10 +35,10 @@ def loss_limits(run: RunSpec, history: ValidationHistory) -> LossLimits:
 
 def remedy(run: RunSpec) -> str:
     """Return what the operator of a diverged run can do."""
-    if not run.security.owner_key or run.mode == "moe":  # experts have no earlier state
+    if not run.security.owner_key or not run.traits.has(Feature.RECOVERY):
         return f"{NEW_RUN}: edit the run file, then use `murmura run FILE --start-over`"
     command = "`murmura amend --lr RATE`"
-    if run.shares_steps:
+    if run.traits.has(Feature.REWIND):
         command = f"`murmura amend --rewind {'best' if run.validates else 'STEP'} --lr RATE`"
     return f"the owner can go back and lower the learning rate with {command}"
 

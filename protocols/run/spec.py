@@ -19,6 +19,7 @@ from murmura.protocols.run.data import (
     DataSpec,
     ExamplesSpec,
     OwnDataSpec,
+    PartitionSpec,
     ShardsSpec,
 )
 from murmura.protocols.run.model import ByteTransformerSpec, HuggingFaceSpec, ModelSpec
@@ -27,6 +28,7 @@ from murmura.protocols.run.security import SecuritySpec
 from murmura.protocols.run.start import StartSpec
 from murmura.protocols.run.tables import TABLES
 from murmura.protocols.run.training import DeadlineSpec, TrainingSpec
+from murmura.protocols.run.traits import Feature, ModeTraits, modes_with, traits_of
 from murmura.protocols.schema import (
     Natural,
     SchemaError,
@@ -74,6 +76,13 @@ class ChecksRun(Protocol):
         ...
 
 
+@runtime_checkable
+class RefinesTraits(Protocol):
+    """A table whose values change what its mode can do."""
+
+    def refine_traits(self, declared: ModeTraits) -> ModeTraits: ...
+
+
 @dataclass(frozen=True, slots=True)
 class Origin:
     """The point from which all states of a run descend. Number 0 is the run's own start."""
@@ -113,8 +122,7 @@ class RunSpec(_Common):
         has_chats = isinstance(self.data, ChatsSpec) or getattr(self.data, "chat", None)
         if has_chats and not isinstance(self.model, HuggingFaceSpec):
             raise SchemaError("model.kind", "must be 'huggingface' to learn from conversations")
-        if self.has_own_data:
-            self._check_own_data()
+        self._check_features()
         if isinstance(self.data, ShardsSpec):
             self._check_shards()
         if self.teaches_facts and not self.has_examples:
@@ -125,33 +133,39 @@ class RunSpec(_Common):
             self.table.check_run(self)
         if self.start is not None:
             self._check_start(self.start)
-        if self.security.verify and not getattr(self.table, "CAN_VERIFY", False):
-            raise SchemaError("security.verify", f"a run of mode {self.mode} cannot be verified")
 
-    def _check_own_data(self) -> None:
-        if not getattr(self.table, "KEEPS_DATA_LOCAL", False):
-            raise SchemaError(
-                "mode",
-                f"must be collective or gossip for members' own data: a {self.mode} run sends"
-                " tokens or activations to other members",
-            )
+    def _check_features(self) -> None:
+        """Refuse the first feature that the run uses and its mode lacks."""
+        used = self._used_features()
+        traits = self.traits
+        for feature, key in used.items():
+            if refusal := traits.refusal(self.mode, feature):
+                others = " or ".join(mode for mode in modes_with(*used) if mode != self.mode)
+                raise SchemaError(key, f"{refusal}; mode {others} can" if others else refusal)
+
+    def _used_features(self) -> dict[Feature, str]:
+        """Return the features that the run needs from its mode, each with its key."""
+        has_adapters = isinstance(self.model, HuggingFaceSpec) and self.model.lora is not None
+        features = (
+            (Feature.OWN_DATA, "mode", self.has_own_data),
+            (Feature.SHARDS, "data.kind", isinstance(self.data, ShardsSpec)),
+            (Feature.IMAGES, "model.kind", isinstance(self.data, PartitionSpec)),
+            (Feature.HUGGING_FACE, "model.kind", isinstance(self.model, HuggingFaceSpec)),
+            (Feature.FULL_TRAINING, "model.lora", not has_adapters),
+            (Feature.SHARED_DATA, "data.kind", not self.has_own_data),
+            (Feature.OTHER_OPTIMIZERS, "optimizer.kind", not isinstance(self.optimizer, AdamWSpec)),
+            (Feature.START, "start", self.start is not None),
+            (Feature.VERIFICATION, "security.verify", self.security.verify),
+        )
+        return {feature: key for feature, key, is_used in features if is_used}
 
     def _check_shards(self) -> None:
         if not isinstance(self.model, HuggingFaceSpec):
             raise SchemaError("model.kind", "must be 'huggingface' to learn from shards")
-        if self.mode != "pipeline" and not getattr(self.table, "recipe", ""):
-            raise SchemaError(
-                "data.kind", "shards need a pipeline, or a collective run with collective.recipe"
-            )
         if self.teaches_facts:
             raise SchemaError("training.teach", "facts cannot be taught from shards")
 
     def _check_start(self, start: StartSpec) -> None:
-        if not getattr(self.table, "CAN_START", False):
-            raise SchemaError(
-                "start",
-                f"a run of mode {self.mode} cannot start from a checkpoint of another run",
-            )
         if start.step >= self.training.steps:
             raise SchemaError(
                 "training.steps",
@@ -218,14 +232,22 @@ class RunSpec(_Common):
         return RunID(hashlib.sha256(self.canonical_bytes()).digest())
 
     @property
+    def traits(self) -> ModeTraits:
+        """What the mode can do with this run's settings."""
+        declared = traits_of(self.mode)
+        if isinstance(self.table, RefinesTraits):
+            return self.table.refine_traits(declared)
+        return declared
+
+    @property
     def is_zeroth_order(self) -> bool:
         """Whether peers train without gradients and optimizer state."""
-        return bool(getattr(self.table, "is_zeroth_order", False))
+        return not self.traits.needs_gradients
 
     @property
     def shares_steps(self) -> bool:
         """Whether all peers train one model, so that they count the same steps."""
-        return bool(getattr(self.table, "SHARES_STEPS", False))
+        return self.traits.shares_steps
 
     @property
     def phase_id(self) -> RunID:

@@ -1,8 +1,8 @@
 """The registry of modes for run files: mode -> the schema of its table.
 
 A table is a frozen dataclass beside the mode's core. It may define `check_run(run)`, which raises
-SchemaError for an incompatible run, and set `CAN_START = True` if the mode supports `[start]`. Network
-input never adds an entry.
+SchemaError for an incompatible run, and declares what the mode cannot do in `TRAITS` (see `traits`).
+Network input never adds an entry.
 """
 
 from __future__ import annotations

@@ -13,10 +13,6 @@ from murmura.swarm.mode_info import Forecast
 from murmura.swarm.models import footprint
 from murmura.swarm.models.classifier_sizes import classifier_sizes
 
-_SHARED_VECTORS: Final = {"collective": 2.25, "gossip": 4.0, "routed": 2.0}
-"""On the host. Collective: the outer state and an encoded mean; the outer gradient takes memory
-only if there is room. Gossip: the base, two snapshots and one neighbour's model. Experts:
-the file of its own, and one that is being checked."""
 _DIGITS: Final = (1, 8, 8, 10)
 _PIXEL: Final = (1, 1, 1, 2)
 AUDIT_VECTORS: Final = (KEPT_MAX + 2) + 3 * (KEPT_MAX + 1) + 3
@@ -37,7 +33,7 @@ def _of_classifier(run: RunSpec, shape: tuple[int, int, int, int]) -> Forecast:
     assert isinstance(model, MlpSpec | ConvnetSpec)
     parameters, features = classifier_sizes(model, *shape)
     vectors = 2 + footprint.optimizer_vectors(run.optimizer)
-    vectors += (vectors + AUDIT_VECTORS) * run.security.verify + _SHARED_VECTORS.get(run.mode, 4.0)
+    vectors += (vectors + AUDIT_VECTORS) * run.security.verify + run.traits.host_vectors
     size = DTYPE_BYTES[model.dtype]
     activations = size * features * run.training.batch  # a batch is computed at once
     return Forecast(
@@ -65,10 +61,8 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     worker = weights + trains * vector
     worker += footprint.temporary_bytes(model, cut) + footprint.buffer_bytes(model)
     device = worker + trains * int(footprint.optimizer_vectors(run.optimizer) * vector)
-    shared = int(_SHARED_VECTORS.get(run.mode, 4.0) * vector) + footprint.copied_bytes(vector)
+    shared = int(run.traits.host_vectors * vector) + footprint.copied_bytes(vector)
     shared += footprint.batch_bytes(model, run.training.batch)
-    if traits := getattr(run.table, "traits", None):
-        shared += traits.extra_vectors * vector
     if run.security.verify:  # a second learner recomputes other members' work
         shared += device + AUDIT_VECTORS * vector
     activations = footprint.Activations.of(model, cut)
