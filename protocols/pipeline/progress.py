@@ -12,7 +12,7 @@ from typing import Any, Final, Literal
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import IdSet
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import Natural
 from murmura.protocols.untrusted import decode_untrusted
 
@@ -21,8 +21,6 @@ RATE_MIN: Final = 16 * 1024
 """The lowest accepted rate, in bytes per second. Slower transfers time out."""
 _PASSES: Final = 3
 """Passes over each layer: forward, recomputation and backward."""
-_LAYER_MATRICES: Final = 16
-"""The width x width matrices assumed per layer if the run has no parameter count. A transformer layer has 12."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,9 +69,4 @@ def transfer_s(run: RunSpec) -> float:
 def reduce_bytes_max(run: RunSpec) -> int:
     """Bound what a member can report: it receives a gradient at most twice, and hashes it once."""
     model = pipeline_of(run).model
-    if isinstance(model, HuggingFaceSpec):
-        # An adapter has two matrices, and its share is an estimate.
-        parameters = int(model.parameters * min(1.0, 2 * model.trained_share))
-    else:
-        parameters = _LAYER_MATRICES * (model.layers + 1) * model.width**2
-    return 3 * parameters * DTYPE_BYTES[model.dtype]
+    return 3 * model.trained_parameters_max * DTYPE_BYTES[model.dtype]

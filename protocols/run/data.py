@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
-from typing import Annotated, ClassVar, Final, Literal, TypeAlias
+from typing import Annotated, ClassVar, Final, Literal, NamedTuple, TypeAlias
 
 from murmura.protocols.run.chat import ChatFormat
+from murmura.protocols.run.kind import KindSettings
 from murmura.protocols.schema import Natural, Positive, Range, SchemaError, Size
 
 HeldOut: TypeAlias = Annotated[float, Range(0.001, 0.5)]
@@ -20,9 +21,92 @@ CodePage: TypeAlias = Literal[
 _Around: TypeAlias = Annotated[str, Size(0, 8192)]
 
 
+class SharedFile(NamedTuple):
+    """All of a run's data as one file, which members can download from each other."""
+
+    sha256: str
+    bytes_max: int
+
+
+class DataSettings(KindSettings):
+    """What each kind of data declares. Every kind also has a `pattern`, which may be empty."""
+
+    __slots__ = ()
+
+    is_text: ClassVar[bool] = False
+    is_ordered: ClassVar[bool] = False
+    """Samples have positions in shuffled passes, so that they can be assigned and counted."""
+    is_private: ClassVar[bool] = False
+    """Each member has different data, which never leaves its machine."""
+    is_streamed: ClassVar[bool] = False
+    """Nodes fetch it while they train, so a step may have to wait."""
+    is_scripted: ClassVar[bool] = False
+    """A user's script chooses the batches, and the length of the run."""
+    is_replaceable: ClassVar[bool] = False
+    """An amendment can replace it."""
+    always_holds_out: ClassVar[bool] = True
+    """There is validation data even if the run does not evaluate during training."""
+    uses_raw_tokenizer: ClassVar[bool] = False
+    """It is tokenized by `tokenizer.json` alone, without the changes that `transformers` makes."""
+    smallest_shape: ClassVar[tuple[int, int, int, int]] = (1, 1, 1, 2)
+    """Channels, height, width and classes of images, as far as is known before they are read."""
+
+    subset: str = ""
+    train_split: str = ""
+    partition: str = ""
+    fedprox: float = 0.0
+    chat: ChatFormat | None = None
+
+    @property
+    def chat_format(self) -> ChatFormat | TurnsSpec | None:
+        """How conversations are written as text; None if there are none."""
+        return self.chat
+
+    @property
+    def has_roles(self) -> bool:
+        """Whether the trained text marks who speaks, so that the model can be used in a chat."""
+        return self.chat is not None and self.chat.template != "bare"
+
+    @property
+    def is_common_text(self) -> bool:
+        """Whether all peers sample from the same text."""
+        return self.is_text and not self.is_private
+
+    @property
+    def needs_copy(self) -> bool:
+        """Whether a member needs files from its operator or from other members."""
+        return True
+
+    @property
+    def shared_file(self) -> SharedFile | None:
+        return None
+
+    @property
+    def is_shareable(self) -> bool:
+        """Whether members can download it from each other."""
+        return self.is_streamed or self.shared_file is not None
+
+    @property
+    def row_files(self) -> LocalFiles | None:
+        """How files are read into rows; None unless a node holds all rows of the data."""
+        return None
+
+    @property
+    def example_tokens(self) -> float:
+        """The typical length of an example; 0 if the run does not say."""
+        return 0
+
+    def pass_size(self, context: int) -> tuple[float, int]:
+        """Return the sequences and the tokens in one pass; 0 if the run does not say."""
+        return 0, 0
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TextSpec:
+class TextSpec(DataSettings):
     """Text files, read as raw bytes."""
+
+    is_text = True
+    uses_raw_tokenizer = True
 
     kind: Literal["text"] = "text"
     pattern: Annotated[str, Size(1, 1024)]
@@ -50,6 +134,10 @@ class DocumentsSpec(TextSpec):
     """Encoding of non-Unicode files that declare none. If empty, they are skipped."""
     column: Annotated[str, Size(1, 64)] = "text"
     """The column to read from tables (.csv, .jsonl, .parquet)."""
+
+    @property
+    def shared_file(self) -> SharedFile:
+        return SharedFile(self.sha256, self.bytes_max)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,6 +167,14 @@ class ChatsSpec(DocumentsSpec):
 
     kind: Literal["chats"]  # type: ignore[assignment]  # as above
     turns: TurnsSpec
+
+    @property
+    def chat_format(self) -> TurnsSpec:
+        return self.turns
+
+    @property
+    def has_roles(self) -> bool:
+        return True
 
 
 _Column: TypeAlias = Annotated[str, Size(0, 256)]
@@ -119,6 +215,11 @@ class ExamplesSpec(DocumentsSpec):
     ADDED: ClassVar[tuple[str, ...]] = ("split", "train_split")
     LOCAL: ClassVar[tuple[str, ...]] = ("pattern",)
 
+    is_ordered = True
+    is_replaceable = True
+    always_holds_out = False
+    uses_raw_tokenizer = False
+
     kind: Literal["examples"]  # type: ignore[assignment]  # as above
     pattern: Annotated[str, Size(0, 4096)] = field(default="", compare=False)
     """Where the files are on this machine. Not hashed, and never sent."""
@@ -146,15 +247,30 @@ class ExamplesSpec(DocumentsSpec):
     split: SplitSpec | None = None
     """Without it, the validation data is sampled from the dataset as a whole."""
 
+    @property
+    def row_files(self) -> LocalFiles:
+        return LocalFiles(**{key: getattr(self, key) for key in LocalFiles.LOCAL})
+
+    @property
+    def example_tokens(self) -> float:
+        return self.training_sequences and self.training_tokens / self.training_sequences
+
+    def pass_size(self, context: int) -> tuple[float, int]:
+        return self.training_sequences, self.training_tokens
+
 
 HUB_NAME: Final = re.compile(r"\w[\w.-]{0,95}/\w[\w.-]{0,95}", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ShardsSpec:
+class ShardsSpec(DataSettings):
     """Parquet or JSONL files that nodes fetch as they train. The hash covers their list."""
 
     LOCAL: ClassVar[tuple[str, ...]] = ("pattern", "shard_list")
+
+    is_text = True
+    is_ordered = True
+    is_streamed = True
 
     kind: Literal["shards"]
     sha256: Sha256
@@ -189,6 +305,13 @@ class ShardsSpec:
         if self.hub and not re.fullmatch("[0-9a-f]{40}", self.revision):
             raise SchemaError("revision", "must be a commit of 40 hex digits")
 
+    @property
+    def needs_copy(self) -> bool:
+        return not self.hub
+
+    def pass_size(self, context: int) -> tuple[float, int]:
+        return self.training_tokens / context, self.training_tokens
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalFiles:
@@ -217,8 +340,12 @@ class LocalFiles:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class OwnDataSpec(LocalFiles):
+class OwnDataSpec(LocalFiles, DataSettings):
     """Each member trains on its own examples, which are never sent to peers."""
+
+    is_text = True
+    is_ordered = True
+    is_private = True
 
     kind: Literal["own"]
     passes_max: Annotated[float, Range(1e-9, 1e6)] = 3.0
@@ -232,9 +359,17 @@ class OwnDataSpec(LocalFiles):
     chat: ChatFormat | None = None
     """Without it, conversations are skipped."""
 
+    @property
+    def row_files(self) -> LocalFiles:
+        return self
+
+    @property
+    def example_tokens(self) -> float:
+        return self.sequence_tokens
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PartitionSpec:
+class PartitionSpec(DataSettings):
     """How labelled samples are partitioned among peers that each hold a whole model."""
 
     partition: Literal["iid", "dirichlet"] = "iid"
@@ -262,14 +397,28 @@ class ImagesSpec(PartitionSpec):
 class DigitsSpec(PartitionSpec):
     """The 1,797 handwritten digits of 8 x 8 pixels that scikit-learn ships (the extra `digits`)."""
 
+    pattern = ""
+    smallest_shape = (1, 8, 8, 10)
+
     kind: Literal["digits"]
+
+    @property
+    def needs_copy(self) -> bool:
+        return False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ScriptDataSpec:
+class ScriptDataSpec(DataSettings):
     """Data that a user's script supplies. It is not checked."""
 
+    pattern = ""
+    is_scripted = True
+
     kind: Literal["script"]
+
+    @property
+    def needs_copy(self) -> bool:
+        return False
 
 
 DataSpec: TypeAlias = (

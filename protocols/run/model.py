@@ -2,15 +2,81 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from typing import Annotated, ClassVar, Final, Literal, TypeAlias
+from dataclasses import dataclass, field, replace
+from typing import Annotated, ClassVar, Final, Literal, NamedTuple, Self, TypeAlias
 
+from murmura.protocols.run.data import DataSettings
+from murmura.protocols.run.kind import KindSettings
 from murmura.protocols.schema import Range, SchemaError, Size
 
 Dtype: TypeAlias = Literal["float32", "float64"]
 """Both are precise enough for replicas to agree. Lower precisions are not supported yet."""
 
 EXPERTS: Final = "experts."
+_BYTE_VALUES: Final = 256
+_LAYER_MATRICES: Final = 16
+"""The width x width matrices assumed per layer if the run has no parameter count. A transformer layer has 12."""
+
+
+class ModelDirectory(NamedTuple):
+    """The files that define a model, which members can download from each other."""
+
+    folder: str
+    sha256: str
+    files: int
+    """The version of the file list."""
+
+
+class ModelSettings(KindSettings):
+    """What each kind of model declares."""
+
+    __slots__ = ()
+
+    TOKENS: ClassVar[str] = "uint8"
+    """Data type of tokens on the wire."""
+    has_tokenizer: ClassVar[bool] = False
+    """Without one, a language model reads bytes, and cannot learn from conversations or shards."""
+    has_fixed_context: ClassVar[bool] = True
+    """The context is part of the architecture, so an amendment cannot change it."""
+    can_recompute: ClassVar[bool] = False
+    """It can trade time for the memory of activations and logits."""
+
+    context: int = 1
+    dtype: Dtype = "float32"
+    norm: bool = False
+    tied: bool = False
+    link: LinkSpec | None = None
+    lora: LoraSpec | None = None
+    base_bits: int = 32
+    folder: str = ""
+
+    def learns_from(self, data: DataSettings) -> bool:
+        """Tell whether a peer can train the whole model on this data."""
+        return False
+
+    @property
+    def layered(self) -> LayeredModelSpec | None:
+        """The sizes of a language model that can be split between layers."""
+        return None
+
+    @property
+    def transformer(self) -> Transformer | None:
+        """The sizes of a transformer whose memory can be estimated without building it."""
+        return None
+
+    @property
+    def directory(self) -> ModelDirectory | None:
+        """None if code alone defines the model."""
+        return None
+
+    def located_at(self, folder: str) -> Self:
+        """Return these settings with the local path of the model's directory, if it has one."""
+        return self
+
+    @property
+    def head_layers(self) -> int:
+        """The cost of the output layer, measured in layers."""
+        return 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,10 +90,12 @@ class LinkSpec:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ByteTransformerSpec:
+class ByteTransformerSpec(ModelSettings):
     """A causal transformer over bytes. The defaults are the demo's: 0.66 M parameters."""
 
     ADDED: ClassVar[tuple[str, ...]] = ("link",)
+
+    vocabulary = _BYTE_VALUES
 
     kind: Literal["byte-transformer"] = "byte-transformer"
     layers: Annotated[int, Range(1, 1024)] = 3
@@ -54,9 +122,45 @@ class ByteTransformerSpec:
                 "heads", f"must leave an even width per head, not {self.width // self.heads}"
             )
 
+    def learns_from(self, data: DataSettings) -> bool:
+        return data.is_text
+
+    @property
+    def layered(self) -> Self:
+        return self
+
+    @property
+    def transformer(self) -> Self:
+        return self
+
+    @property
+    def layer_parameters(self) -> int:
+        return 12 * self.width**2
+
+    @property
+    def parameters(self) -> int:
+        """The approximate parameter count."""
+        return self.layers * self.layer_parameters + 2 * self.vocabulary * self.width
+
+    @property
+    def trained_parameters_max(self) -> int:
+        return _parameters_max(self)
+
+    @property
+    def buffer_bytes(self) -> int:
+        """The size of the rotary tables while they are computed in float64."""
+        return 16 * self.context * (self.width // self.heads)
+
+
+class _ClassifierSettings(ModelSettings):
+    __slots__ = ()
+
+    def learns_from(self, data: DataSettings) -> bool:
+        return not (data.is_text or data.is_scripted)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MlpSpec:
+class MlpSpec(_ClassifierSettings):
     """Fully connected layers with ReLU between them, over flattened samples."""
 
     kind: Literal["mlp"]
@@ -69,7 +173,7 @@ class MlpSpec:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ConvnetSpec:
+class ConvnetSpec(_ClassifierSettings):
     """Convolutions of 3 x 3 with ReLU and pooling, then one fully connected layer."""
 
     kind: Literal["convnet"]
@@ -95,7 +199,7 @@ TensorTable: TypeAlias = Annotated[
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ScriptModelSpec:
+class ScriptModelSpec(ModelSettings):
     """A model defined in a user's script (`murmura.join`). Daemons cannot train it."""
 
     ADDED: ClassVar[tuple[str, ...]] = ("tensors",)
@@ -107,9 +211,12 @@ class ScriptModelSpec:
     tensors: TensorTable | None = None
     """The trained tensors, which `murmura.attach` records to explain a model mismatch."""
 
+    def learns_from(self, data: DataSettings) -> bool:
+        return data.is_scripted
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ScriptExpertsSpec:
+class ScriptExpertsSpec(ModelSettings):
     """Experts that scripts host (`murmura.Server`) and call (`murmura.RemoteMixtureOfExperts`)."""
 
     kind: Literal["script-experts"]
@@ -149,7 +256,7 @@ def is_expert_target(target: str) -> bool:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HuggingFaceSpec:
+class HuggingFaceSpec(ModelSettings):
     """A `transformers` causal language model in a `save_pretrained` directory.
 
     `murmura new TEXT --model MODEL` writes this table. It repeats the sizes in the model's config,
@@ -157,9 +264,13 @@ class HuggingFaceSpec:
     """
 
     TOKENS: ClassVar[str] = "int32"
-    """Data type of tokens on the wire. Other models use bytes."""
     ADDED: ClassVar[tuple[str, ...]] = ("lora", "files", "base_bits")
     LOCAL: ClassVar[tuple[str, ...]] = ("folder",)
+
+    has_tokenizer = True
+    has_fixed_context = False
+    can_recompute = True
+    buffer_bytes = 0  # limited when the config is read
 
     kind: Literal["huggingface"]
     sha256: Annotated[str, Size(64, 64)]
@@ -191,6 +302,29 @@ class HuggingFaceSpec:
         if self.lora is None and self.base_bits != 32:
             raise SchemaError("base_bits", "applies to frozen weights, so it needs [model.lora]")
 
+    def learns_from(self, data: DataSettings) -> bool:
+        return data.is_text
+
+    @property
+    def layered(self) -> Self:
+        return self
+
+    @property
+    def transformer(self) -> Self:
+        return self
+
+    @property
+    def directory(self) -> ModelDirectory:
+        return ModelDirectory(self.folder, self.sha256, self.files)
+
+    def located_at(self, folder: str) -> Self:
+        return replace(self, folder=folder)
+
+    @property
+    def head_layers(self) -> int:
+        """Cost is proportional to parameters, so a small model's head costs as much as several layers."""
+        return round(self.end_parameters / self.layer_parameters)
+
     @property
     def is_quantized(self) -> bool:
         """Whether the frozen weights differ noticeably from the published ones."""
@@ -212,10 +346,17 @@ class HuggingFaceSpec:
         """The approximate trained fraction of a layer's parameters, assuming a square matrix per target."""
         return 1.0 if self.lora is None else min(1.0, 2.0 * self.lora.rank / self.width)
 
+    @property
+    def trained_parameters_max(self) -> int:
+        """An adapter has two matrices, and its share is an estimate."""
+        return int(self.parameters * min(1.0, 2 * self.trained_share))
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class InstalledModelSpec:
+class InstalledModelSpec(ModelSettings):
     """A model from a package that every peer has installed."""
+
+    vocabulary = _BYTE_VALUES
 
     kind: Annotated[str, Size(1, 64)]
     """Name of an entry point in the group `murmura.models`."""
@@ -233,6 +374,21 @@ class InstalledModelSpec:
     ] = field(default_factory=dict)
     """Additional settings for the model."""
 
+    def learns_from(self, data: DataSettings) -> bool:
+        return not data.is_scripted
+
+    @property
+    def layered(self) -> Self:
+        return self
+
+    @property
+    def trained_parameters_max(self) -> int:
+        return _parameters_max(self)
+
+
+def _parameters_max(model: LayeredModelSpec) -> int:
+    return _LAYER_MATRICES * (model.layers + 1) * model.width**2
+
 
 ModelSpec: TypeAlias = (
     ByteTransformerSpec
@@ -246,3 +402,4 @@ ModelSpec: TypeAlias = (
 
 LayeredModelSpec: TypeAlias = ByteTransformerSpec | HuggingFaceSpec | InstalledModelSpec
 """Models that can be split between layers."""
+Transformer: TypeAlias = ByteTransformerSpec | HuggingFaceSpec
