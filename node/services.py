@@ -11,7 +11,7 @@ import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, runtime_checkable
 
 import trio
 
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from murmura.swarm.staged_inference.client import GenerationClient
 
 log = logging.getLogger(__name__)
+
+ServiceT = TypeVar("ServiceT")
 
 BACKOFF_FIRST_S: Final = 0.5
 BACKOFF_MAX_S: Final = 30.0
@@ -118,6 +120,19 @@ class ServiceGroup:
     @property
     def members(self) -> Sequence[Supervised]:
         return tuple(self._members)
+
+    def find(self, kind: type[ServiceT]) -> ServiceT | None:
+        """Return the supervised service of this class, if there is one."""
+        return next((m.service for m in self._members if isinstance(m.service, kind)), None)
+
+    def described_peers(self) -> dict[str, dict[str, Any]]:
+        """Merge the `members` lists of the services' statuses by `peer_id`."""
+        merged: dict[str, dict[str, Any]] = {}
+        for member in self._members:
+            for row in member.service.status().get("members", ()):
+                facts = {key: value for key, value in row.items() if key != "peer_id"}
+                merged.setdefault(row["peer_id"], {}).update(facts)
+        return merged
 
     async def keep_running(self, service: Service) -> None:
         """Run `service` until cancelled or until it returns, starting it again whenever it fails."""

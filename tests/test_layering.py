@@ -235,3 +235,29 @@ def test_few_modules_know_the_older_data_kinds() -> None:
         "swarm/learner/preview.py",
         "swarm/pipeline/trainer/data.py",
     }
+
+
+def test_the_machine_does_not_know_its_run() -> None:
+    """It may call members, and read the time in their public status."""
+    own = ("machine", "reachability", "lifecycle", "host", "p2pd", "dht")
+    allowed = (
+        *(f"node.{package}" for package in own),
+        "node.errors",
+        "node.security.banning",
+        "node.services",
+        "protocols.run.public",
+    )
+    for path in _modules(*(f"node/{package}" for package in own)):
+        for name in _imports(path):
+            if name.startswith(("node.", "protocols.run", "swarm.mode")):
+                assert name.startswith(allowed), f"{path.relative_to(ROOT)} imports {name}"
+
+
+def test_only_entry_points_import_the_composition_root() -> None:
+    importers = {
+        path.relative_to(ROOT).as_posix()
+        for path in _modules("node")
+        if path.parent.name != "assembly"
+        and any(name.startswith("node.assembly") for name in _imports(path))
+    }
+    assert importers == {"node/cli/commands/run.py", "node/script/join.py"}

@@ -64,8 +64,8 @@ def at_small_scale() -> Iterator[None]:
     with (
         mock.patch("murmura.swarm.collective.workloads.prefetch._MARGIN_TOKENS", 128),
         mock.patch("murmura.swarm.data.shards.store.extract", _extract_once),
-        mock.patch("murmura.node.assembly.shards.ComputeThread", _virtual_thread),
-        mock.patch("murmura.node.assembly.sharing.ComputeThread", _virtual_thread),
+        mock.patch("murmura.node.files.shards.ComputeThread", _virtual_thread),
+        mock.patch("murmura.node.files.sharing.ComputeThread", _virtual_thread),
     ):
         yield
 

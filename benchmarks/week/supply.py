@@ -8,14 +8,16 @@ from typing import Any, Final, cast
 
 import trio
 
-from murmura.node.assembly.duties import Duties
-from murmura.node.assembly.shards import ShardSupply
+from murmura.node.files.duties import Duties
+from murmura.node.files.shards import ShardSupply
+from murmura.node.files.transfers import Transfers
+from murmura.node.run.membership import Membership
+from murmura.node.run.room import Room
 from murmura.protocols.frames import Limits
 from murmura.protocols.ports import PeerUnreachableError
 from murmura.protocols.replies import Hello
 from murmura.swarm.calls import Caller, Rates
 from murmura.swarm.calls.endpoints import Endpoint, Endpoints
-from murmura.swarm.files.giving import GivenFiles
 from murmura.swarm.files.manifests import FILES_SERVICE
 from tests.fakes.host import MemoryNetwork
 
@@ -23,31 +25,45 @@ _DIAL_S: Final = 10.0
 
 
 class Supply:
-    """Completes `node`, which stands in for a daemon's `Node`, with what shards need."""
+    """The shards of one node. `place` is where its operator keeps the corpus."""
 
-    def __init__(self, node: Any, network: MemoryNetwork, *, place: str) -> None:
-        self._node = node
+    def __init__(
+        self,
+        machine: Any,
+        membership: Membership,
+        room: Room,
+        network: MemoryNetwork,
+        *,
+        place: str,
+    ) -> None:
+        self._me = machine.peer_id
         self._network = network
-        node.given = GivenFiles()
-        node.data_place = place
-        node.names = {}
-        self.shards = ShardSupply(node, node.run, cast("Any", SimpleNamespace(is_reached=_never)))
+        shared = {"guard": machine.guard, "rates": Rates(), "run_key": None, "limits": Limits()}
+        self._endpoints = Endpoints(machine.host, membership.run_id, **shared)
+        self._transfers = Transfers(
+            config=machine.config,
+            membership=membership,
+            host=machine.host,
+            caller=Caller(machine.host, hello=Hello(run=membership.run_id), **shared),
+            rng=machine.rng,
+            room=room,
+            name_of=lambda peer: peer.short,
+            data_place=place,
+        )
+        end = cast("Any", SimpleNamespace(is_reached=_never))
+        self.shards = ShardSupply(self._transfers, membership.run, end)
 
-    async def run(self, limits: Limits, is_paused: bool) -> None:
-        node = self._node
-        run_id = self._node.run.run_id
-        shared = {"guard": node.guard, "rates": Rates(), "run_key": None, "limits": limits}
-        node.caller = Caller(node.host, hello=Hello(run=run_id), **shared)
-        endpoints = Endpoints(node.host, run_id, **shared)
+    async def run(self, is_paused: bool) -> None:
+        transfers = self._transfers
         async with trio.open_nursery() as nursery:
-            await nursery.start(node.caller.run)
-            await endpoints.open({FILES_SERVICE: Endpoint(node.given.answer)})
+            await nursery.start(transfers.caller.run)
+            await self._endpoints.open({FILES_SERVICE: Endpoint(transfers.given.answer)})
             nursery.start_soon(self._stay_connected)
-            await (Duties(node).run() if is_paused else self.shards.run())
+            await (Duties(transfers).run() if is_paused else self.shards.run())
 
     async def _stay_connected(self) -> None:
         """Dial the other nodes, as the DHT does."""
-        me = self._node.peer_id
+        me = self._me
         while True:
             for other in sorted(self._network._present.keys() - {me}):
                 with suppress(PeerUnreachableError):

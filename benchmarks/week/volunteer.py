@@ -23,11 +23,12 @@ from benchmarks.week.lineages import Lineages
 from benchmarks.week.runs import Setting
 from benchmarks.week.supply import Supply
 from murmura.node.amendments.store import Store
-from murmura.node.assembly.phase_start import begins_phase
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.identity import verify_signature
 from murmura.node.run.begun import Begun
 from murmura.node.run.checkpoints import Checkpoints
+from murmura.node.run.membership import Membership
+from murmura.node.training.phase_start import begins_phase
 from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.health import Facts, Health
@@ -139,25 +140,31 @@ class Volunteer:
         self._ended = trio.Event()
         self._compute = SimulatedThread()
         self._begun = Begun(self.run, self.store.folder, self._directory)
-        self._node = self._new_node()
+        self._machine = self._new_machine()
+        self._membership = Membership(
+            self.run.run_id,
+            self.store.folder,
+            world.setting.run,
+            run_key=None,
+            addresses=(),
+            first=False,
+        )
+        self._membership.amend(self.run)
         self._supply = None
         if world.setting.corpus:
             place = str(self.drive.folder) if self.drive else ""
-            self._supply = Supply(self._node, world.network, place=place)
+            self._supply = Supply(
+                self._machine, self._membership, self.checkpoints.room, world.network, place=place
+            )
         context = self._new_context()
         self.mode = _Mode(context, self)
         world.nursery.start_soon(self._live, context)
 
-    def _new_node(self) -> Any:
-        """Return the parts of a daemon's `Node` that the services of a week use."""
+    def _new_machine(self) -> Any:
+        """Return the parts of a daemon's `Machine` that the services of a week use."""
         setting = self.world.setting
         return SimpleNamespace(
-            run=self.run,
             config=dataclasses.replace(CONFIG, share_text=setting.shares_shards),
-            membership=SimpleNamespace(
-                original=setting.run, folder=self.store.folder, run_key=None
-            ),
-            checkpoints=self.checkpoints,
             directory=self._directory,
             host=self.world.network.join(self.me),
             guard=self.guard,
@@ -170,7 +177,7 @@ class Volunteer:
             run=self.run,
             signer=self.signer,
             verify=verify_signature,
-            host=self._node.host,
+            host=self._machine.host,
             directory=self._directory,
             guard=self.guard,
             rates=Rates(),
@@ -228,7 +235,7 @@ class Volunteer:
         if self.run.phase_id == self.run.run_id:
             is_chosen = (self.number, self.lives) == (0, 1)
         else:
-            is_chosen = await begins_phase(self._node)
+            is_chosen = await begins_phase(self._machine, self._membership, self.checkpoints)
         await self._begun.look()
         return is_chosen and self._begun.begin_here()
 
@@ -245,7 +252,7 @@ class Volunteer:
                 await nursery.start(self.checkpoints.run)
                 nursery.start_soon(self._begun.run, mode.progress)
                 if self._supply:
-                    nursery.start_soon(self._supply.run, mode.limits, self.is_paused)
+                    nursery.start_soon(self._supply.run, self.is_paused)
                 if self.is_paused:
                     await trio.sleep_forever()
                 self.checkpoints.best.restore()

@@ -1,1 +1,1 @@
-"""Amendments on one node: owner keys, drafting and storage. `node.assembly.amendments` spreads them."""
+"""Amendments on one node: owner keys, drafting and storage. `node.amendments.spreading.service` spreads them."""

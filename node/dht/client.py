@@ -1,7 +1,7 @@
 """The Directory port on hivemind's DHT: supervises the process, renews records and caches reads.
 
 Startup never waits for the network: joining runs in the background, and the cache serves reads
-during a restart. `node.assembly.joining` dials peers; this module greets the connected ones.
+during a restart. `node.joining.joining` dials peers; this module greets the connected ones.
 """
 
 from __future__ import annotations

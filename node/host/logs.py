@@ -3,7 +3,7 @@
     with about(step=12, microbatch=340):
         log.info("microbatch done: peer=%s", peer.short)
 
-    2026-08-23T10:15:02.113Z INFO  node.assembly.training: microbatch done: peer=9mWnXhQa step=12 microbatch=340
+    2026-08-23T10:15:02.113Z INFO  node.training.service: microbatch done: peer=9mWnXhQa step=12 microbatch=340
 
 The log goes to stderr. While a node shows its progress in a terminal, the log goes to a file instead, and the terminal
 gets only warnings, errors and the records marked with `DISPLAY`.
@@ -217,7 +217,7 @@ def utc_text(unix_s: float) -> str:
 
 
 def _logger_name(record: logging.LogRecord) -> str:
-    """Omit the package prefix: log queries match on names such as `node.assembly.training`."""
+    """Omit the package prefix: log queries match on names such as `node.training.service`."""
     return record.name.removeprefix("murmura.")
 
 

@@ -72,7 +72,7 @@ def _names_data(run: RunSpec) -> bool:
 
 
 def _is_served(membership: Membership, config: NodeConfig, place: str) -> bool:
-    """Tell whether members can download the text; see `node.assembly.sharing`."""
+    """Tell whether members can download the text; see `node.files.sharing`."""
     if membership.run_key is not None:
         return _has_data(config, place) or not config.run
     was_downloaded = not config.data and (membership.folder / TEXT).exists()

@@ -70,6 +70,13 @@ class Membership:
     _original: RunSpec | None = None
 
     @property
+    def run(self) -> RunSpec:
+        """The run. Raises NodeError before it is known."""
+        if self.spec is None:
+            raise NodeError("the run file has not been fetched from a peer yet")
+        return self.spec
+
+    @property
     def original(self) -> RunSpec | None:
         """The run without its amendments, whose hash is the run id."""
         return self._original or self.spec

@@ -25,15 +25,17 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from murmura.node.assembly.daemon import Startup, prepared, serve, what_a_person_can_fix
-from murmura.node.assembly.node import Node
-from murmura.node.assembly.status import build_status
-from murmura.node.assembly.training import TrainingService, context_of
+from murmura.node.assembly.daemon import serve, what_a_person_can_fix
+from murmura.node.assembly.startup import Startup, prepared
 from murmura.node.errors import NodeError
 from murmura.node.host.clock import unix_s
 from murmura.node.host.config import load
 from murmura.node.host.paths import SOCKET_NAME_BYTES_MAX, temporary_root
+from murmura.node.monitoring.status import build_status
+from murmura.node.participation.participation import Participation
 from murmura.node.services import Service
+from murmura.node.training.context import context_of
+from murmura.node.training.service import TrainingService
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import Mode, RunContext
 
@@ -58,9 +60,9 @@ class Swarm:
         """Has a short path, as sockets need."""
         self._folder = folder or self._scratch
         self._thread = threading.Thread(target=self._main, name="murmura", daemon=True)
-        self._opened: queue.SimpleQueue[Node | BaseException] = queue.SimpleQueue()
+        self._opened: queue.SimpleQueue[Participation | BaseException] = queue.SimpleQueue()
         self._wanted: queue.SimpleQueue[MakeMode | None] = queue.SimpleQueue()
-        self._node: Node | None = None
+        self._node: Participation | None = None
         self._token: trio.lowlevel.TrioToken | None = None
         self._failure: BaseException | None = None
         self._on_end: list[Callable[[str], None]] = []
@@ -89,7 +91,7 @@ class Swarm:
         if self._node is not None and self._thread.is_alive():
             reason = "the script is done" if error is None else f"the script ended: {kind}"
             with suppress(trio.RunFinishedError):  # it has just ended by itself
-                self.in_trio(self._node.lifecycle.drain, reason, LEAVE_S / 2)
+                self.in_trio(self._node.machine.lifecycle.drain, reason, LEAVE_S / 2)
         self._close()
         if error is None and self._failure is not None:
             raise self._failure
@@ -136,7 +138,9 @@ class Swarm:
     def invite(self) -> str:
         """The invite that other scripts and daemons use to join the run."""
         node = self._here
-        text: str = self.in_trio(lambda: node.membership.invite(node.host.addresses()).to_text())
+        text: str = self.in_trio(
+            lambda: node.membership.invite(node.machine.host.addresses()).to_text()
+        )
         return text
 
     @property
@@ -146,9 +150,9 @@ class Swarm:
         It is 0 for the peer that started the run, and derived from the peer ID for all others.
         """
         node = self._here
-        if node.membership.first and not node.config.join:
+        if node.membership.first and not node.machine.config.join:
             return 0
-        return 1 + int.from_bytes(hashlib.sha256(node.host.peer_id).digest()) % (2**31 - 1)
+        return 1 + int.from_bytes(hashlib.sha256(node.machine.host.peer_id).digest()) % (2**31 - 1)
 
     def status(self) -> dict[str, Any]:
         """Return the node's status in the format of `murmura status --json`."""
@@ -216,7 +220,7 @@ class Swarm:
         self._token = trio.lowlevel.current_trio_token()
         await serve(startup, build_services=self._build, opened=self._opened.put)
 
-    def _build(self, node: Node) -> Iterable[Service]:
+    def _build(self, node: Participation) -> Iterable[Service]:
         make = self._wanted.get()  # until the script brings something to train, or ends
         return () if make is None else (TrainingService(node, make(context_of(node))),)
 
@@ -236,7 +240,7 @@ class Swarm:
     # --- between the threads ---
 
     @property
-    def _here(self) -> Node:
+    def _here(self) -> Participation:
         if self._node is None:
             raise NodeError("not in the swarm", "use it inside `with murmura.join(...) as swarm:`")
         return self._node
@@ -254,7 +258,7 @@ class Swarm:
 
     async def _run_known(self) -> None:
         with trio.move_on_after(RUN_S):
-            await self._here.run_known.wait()
+            await self._here.joining.run_known.wait()
 
 
 def join(

@@ -13,10 +13,10 @@ from typing import Any, Final
 
 import pytest
 
-from murmura.node.assembly.liveness import TASK_S_MAX
 from murmura.node.host.config import KEYS, NodeConfig, env_name, load
 from murmura.node.host.http_address import parse_address
 from murmura.node.http.access import HEALTH
+from murmura.node.monitoring.liveness import TASK_S_MAX
 from tests.patience import PATIENCE_S
 
 yaml = pytest.importorskip("yaml")

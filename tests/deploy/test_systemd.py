@@ -12,9 +12,9 @@ from typing import Final
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.assembly.heartbeat import MEASURE_EVERY_S
 from murmura.node.cli.commands.run import command
 from murmura.node.host.config import NodeConfig
+from murmura.node.monitoring.heartbeat import MEASURE_EVERY_S
 from tests.patience import PATIENCE_S
 
 UNITS: Final = Path(__file__).resolve().parents[2] / "deploy" / "systemd"

@@ -36,10 +36,12 @@ def train_on(run_file, *devices):
             entry = {"join": invite_of(nodes[0])} if nodes else {"run": str(run_file)}
             data = str(folder / "text.txt")
             nodes.append(await world.node(device=device, data=data, threads=1, nice=0, **entry))
-            await nodes[-1].run_known.wait()
+            await nodes[-1].joining.run_known.wait()
         services = [await train(world, node) for node in nodes]
         while not all(service.progress().finished for service in services):
-            assert not [m.last_error for n in nodes for m in n.services.members if m.last_error]
+            assert not [
+                m.last_error for n in nodes for m in n.machine.services.members if m.last_error
+            ]
             await trio.sleep(0.05)
         for service in services:
             await service.export(folder / "model.safetensors", {})

@@ -11,16 +11,16 @@ from typing import Any
 
 import trio
 
-from murmura.node.assembly.daemon import Startup, assemble
-from murmura.node.assembly.joining import Joining
-from murmura.node.assembly.network import Network
-from murmura.node.assembly.node import Node
+from murmura.node.assembly.parts import assemble
 from murmura.node.assembly.public import serve_public
-from murmura.node.assembly.punching import Punching
-from murmura.node.assembly.timekeeping import Timekeeping
+from murmura.node.assembly.startup import Startup
 from murmura.node.host.config import load
 from murmura.node.host.identity import Identity
 from murmura.node.lifecycle.state import NodeLifecycle
+from murmura.node.machine.network import Network
+from murmura.node.machine.timekeeping import Timekeeping
+from murmura.node.participation.participation import Participation
+from murmura.node.reachability.punching import Punching
 from murmura.node.run.membership import resolve
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
@@ -52,7 +52,7 @@ class World:
         path.write_text(text)
         return str(path)
 
-    async def node(self, name: str = "", **flags: Any) -> Node:
+    async def node(self, name: str = "", **flags: Any) -> Participation:
         """Start a node that does everything but train. The same name is the same identity and state folder."""
         self._names += 1
         startup = make_startup(self.folder / (name or f"node{self._names}"), **flags)
@@ -72,13 +72,15 @@ class World:
             clock_set=directory.clock_set,
         )
         node = assemble(startup, lifecycle, network, random.Random(self._names))
-        punching = Punching(node)
+        punching = Punching(node.machine, node.caller)
         await serve_public(node, punching)
         await self.nursery.start(node.caller.run)
         lifecycle.started()
-        self.nursery.start_soon(node.services.keep_running, Joining(node))
-        self.nursery.start_soon(node.services.keep_running, Timekeeping(node))
-        self.nursery.start_soon(node.services.keep_running, punching)
+        self.nursery.start_soon(node.machine.services.keep_running, node.joining)
+        self.nursery.start_soon(
+            node.machine.services.keep_running, Timekeeping(node.machine, node.caller)
+        )
+        self.nursery.start_soon(node.machine.services.keep_running, punching)
         return node
 
 
@@ -104,6 +106,6 @@ def make_startup(state_dir: Path, *, spec: RunSpec | None = None, **flags: Any) 
     )
 
 
-def invite_of(node: Node) -> str:
+def invite_of(node: Participation) -> str:
     """Return what `murmura invite` prints."""
-    return node.membership.invite(node.host.addresses()).to_text()
+    return node.membership.invite(node.machine.host.addresses()).to_text()

@@ -10,10 +10,10 @@ import trio
 from safetensors.torch import load_file
 
 import murmura
-from murmura.node.assembly.status import build_status
-from murmura.node.assembly.terminal import end_lines, progress_line
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.cli.render import start_table, status_lines
+from murmura.node.monitoring.status import build_status
+from murmura.node.monitoring.terminal import end_lines, progress_line
 from murmura.node.run.file import read_run_file
 from murmura.protocols.collective import planner
 from murmura.protocols.collective.plan import Standby, to_bytes
@@ -295,7 +295,7 @@ def test_a_malformed_plan_is_refused_and_blamed_on_its_donor(tmp_path, monkeypat
         await until(first, finished)
         monkeypatch.setattr(history, "to_bytes", forge)
         joiner, second = await start(world, "two", joins=node)
-        status = await until(second, lambda _: joiner.guard.faults())
+        status = await until(second, lambda _: joiner.machine.guard.faults())
         assert (status["adoptions"], status["finished"]) == (0, False)
 
     play(tmp_path, script)

@@ -7,10 +7,10 @@ import shutil
 import pytest
 import torch
 
-from murmura.node.assembly.status import one_line
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.cli.entry import run as cli
 from murmura.node.create.own_data import OwnData
+from murmura.node.monitoring.status import one_line
 from murmura.node.run.last_run import keep_last_run
 from murmura.swarm.answers import sampled
 from tests.node.nodes import invite_of
@@ -47,7 +47,7 @@ def finish(folder, exports=()):
     async def script(world):
         node = await world.node("one", run=str(folder / "run.toml"), threads=1, nice=0)
         await world.nursery.start(node.checkpoints.run)
-        keep_last_run(node.config, node.paths, node.run.run_id)
+        keep_last_run(node.machine.config, node.machine.paths, node.run.run_id)
         service = await train(world, node)
         found.update(await until(service, finished), line=one_line(node))
         for name, options in dict(exports).items():
@@ -218,7 +218,7 @@ def test_two_members_learn_the_facts_and_show_their_score(tmp_path, kind, murmur
         flags = {"threads": 1, "nice": 0, "model": str(tmp_path / "model")}
         first = await world.node("one", run=str(tmp_path / "run.toml"), **flags)
         second = await world.node("two", join=invite_of(first), data=str(files[1]), **flags)
-        await second.run_known.wait()
+        await second.joining.run_known.wait()
         for node in (first, second):
             await world.nursery.start(node.checkpoints.run)
         for service in [await train(world, node) for node in (first, second)]:

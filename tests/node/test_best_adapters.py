@@ -4,7 +4,7 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from murmura.node.assembly.crediting import Crediting
+from murmura.node.participation.crediting import Crediting
 from tests.node.test_collective import finished, play, train, until
 from tests.node.test_final_model import export
 from tests.node.test_huggingface import write_run

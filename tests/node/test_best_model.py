@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from murmura.node.assembly.status import build_status
-from murmura.node.assembly.terminal import end_lines
 from murmura.node.cli.entry import run as cli
 from murmura.node.cli.render import status_lines
 from murmura.node.errors import NodeError
+from murmura.node.monitoring.status import build_status
+from murmura.node.monitoring.terminal import end_lines
 from tests.node.losses import collapse_at_high_rates
 from tests.node.runs import sha256_of_text
 from tests.node.test_collective import finished, play, until

@@ -11,10 +11,11 @@ import torch
 import trio
 from safetensors.torch import load_file
 
-from murmura.node.assembly.node import Node
-from murmura.node.assembly.training import TrainingService, build_services
+from murmura.node.participation.participation import Participation
 from murmura.node.run.file import read_run_file
 from murmura.node.services import ServiceGroup
+from murmura.node.training.building import build_services
+from murmura.node.training.service import TrainingService
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.replica import OUTER
 from murmura.swarm.state.checkpoint import FOLDER, scan
@@ -52,10 +53,10 @@ gather_ceiling_s = 60.0
 """Three rounds of each fragment."""
 
 
-async def train(world: World, node: Node) -> TrainingService:
+async def train(world: World, node: Participation) -> TrainingService:
     found: TrainingService | None = None
     for service in build_services(node):
-        world.nursery.start_soon(ServiceGroup.keep_running, node.services, service)
+        world.nursery.start_soon(ServiceGroup.keep_running, node.machine.services, service)
         if isinstance(service, TrainingService):
             found = service
     assert found is not None
@@ -87,7 +88,7 @@ def play(folder: Path, script: Callable[[World], Awaitable[None]]) -> None:
 async def pair(world: World, run_file: Path) -> list[TrainingService]:
     first = await world.node("one", run=str(run_file), threads=1, nice=0)
     second = await world.node("two", join=invite_of(first), threads=1, nice=0)
-    await second.run_known.wait()
+    await second.joining.run_known.wait()
     return [await train(world, first), await train(world, second)]
 
 

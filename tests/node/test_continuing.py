@@ -9,7 +9,7 @@ import trio
 from murmura.node.amendments.drafting import Drafter, NewLength, Request
 from murmura.node.amendments.keys import security_table
 from murmura.node.amendments.store import Store
-from murmura.node.assembly import daemon
+from murmura.node.assembly.startup import _amended
 from murmura.node.errors import NodeError
 from murmura.node.host.identity import verify_signature
 from murmura.node.run.file import read_run_file
@@ -49,9 +49,7 @@ class Run:
             return replica
 
         monkeypatch.setattr(CollectiveMode, "_open_model", recorded)
-        monkeypatch.setattr(
-            nodes, "make_startup", lambda *a, **k: daemon._amended(make_startup(*a, **k))
-        )
+        monkeypatch.setattr(nodes, "make_startup", lambda *a, **k: _amended(make_startup(*a, **k)))
 
     def create(self, kind, **options):
         file = self.folder / "run.toml"
@@ -80,7 +78,7 @@ class Run:
                 for service in services:
                     nursery.start_soon(service.drain, 20.0)
             for name, (node, service) in zip(names, started, strict=True):
-                assert not node.guard.faults()
+                assert not node.machine.guard.faults()
                 if self.spec.mode == "collective":
                     self.opened[name] = self.opened[node.peer_id]
                     self.left[name] = state_of(service._mode._model)

@@ -12,8 +12,8 @@ import torch
 from safetensors.torch import load_file
 
 import murmura
-from murmura.node.assembly.status import unhealthy_reasons
 from murmura.node.cli.entry import run as cli
+from murmura.node.monitoring.status import unhealthy_reasons
 from murmura.node.run import checkpoint_files
 from murmura.protocols.ids import RunID
 from murmura.swarm.collective.mode import CollectiveMode
@@ -81,7 +81,7 @@ async def start(world, name, *, joins=None):
     flags = {"join": invite_of(joins)} if joins else {"run": str(world.folder / "run.toml")}
     text = str(world.folder / "text.txt")
     node = await world.node(name, data=text, threads=1, nice=0, checkpoint_every_steps=4, **flags)
-    await node.run_known.wait()
+    await node.joining.run_known.wait()
     await world.nursery.start(node.checkpoints.run)
     return node, await train(world, node)
 

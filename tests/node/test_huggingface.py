@@ -51,7 +51,7 @@ def test_two_nodes_tune_a_model_together(tmp_path: Path, mode: str, rank: int) -
         # One has the same files, the other gets them from the first.
         own = {"model": str(model), "data": str(tmp_path / "letters")} if mode == "gossip" else {}
         second = await world.node("two", join=invite_of(first), threads=1, nice=0, **own)
-        await second.run_known.wait()
+        await second.joining.run_known.wait()
         services = [await train(world, node) for node in (first, second)]
         for index, service in enumerate(services):
             status = await until(service, lambda status: status["step"] == STEPS)
@@ -85,7 +85,7 @@ def test_a_pipeline_of_two_stages_trains_what_one_process_would(tmp_path: Path, 
     async def script(world: World) -> None:
         first = await world.node("one", run=str(run_file), threads=1, nice=0, share_text=True)
         second = await world.node("two", join=invite_of(first), threads=1, nice=0)
-        await second.run_known.wait()
+        await second.joining.run_known.wait()
         services = [await train(world, node) for node in (first, second)]
         for service in services:
             await until(service, lambda status: status["step"] == STEPS)

@@ -8,8 +8,8 @@ import trio
 import trio.lowlevel
 from safetensors.torch import load_file
 
-from murmura.node.assembly.run_end import RunEnd
 from murmura.node.cli.commands.new import run_file_for
+from murmura.node.files.run_end import RunEnd
 from tests.node import test_own_data
 from tests.node.test_collective import finished, play, until
 from tests.node.test_final_model import TABLES, export, write_run
@@ -30,7 +30,7 @@ def arrive_late(folder, **flags):
         _, late = await start(world, "late", node, **flags)
         assert (await until(late, finished))["problems"] == []
         await late.export(folder / "fetched", {})
-        assert not node.guard.faults()
+        assert not node.machine.guard.faults()
 
     play(folder, script)
     assert_same(folder, "first", "fetched")

@@ -12,19 +12,19 @@ import trio
 from safetensors.torch import load_file
 
 from benchmarks.own_data.texts import score
-from murmura.node.assembly.http_server import open_server
-from murmura.node.assembly.status import build_status
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.cli.render import status_lines
 from murmura.node.create.own_data import OwnData
 from murmura.node.host.http_address import HttpAddress
+from murmura.node.monitoring.http_server import open_server
+from murmura.node.monitoring.status import build_status
 from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
 from murmura.swarm.data.chat import derive
 from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from tests.fakes.directory import MemoryDirectory
 from tests.fakes.host import MemoryStream
-from tests.node.assembly.test_http_server import get
+from tests.node.monitoring.test_http_server import get
 from tests.node.nodes import invite_of, open_world
 from tests.node.test_collective import finished, play, train, until
 from tests.node.test_final_model import export
@@ -54,7 +54,7 @@ def write_run(folder, data, *, passes=2, **own):
 async def start(world, name, joins=None, **flags):
     flags |= {"join": invite_of(joins)} if joins else {"run": str(world.folder / "run.toml")}
     node = await world.node(name, threads=1, nice=0, **flags)
-    await node.run_known.wait()
+    await node.joining.run_known.wait()
     await world.nursery.start(node.checkpoints.run)
     return node, await train(world, node)
 

@@ -53,11 +53,11 @@ def test_a_joiner_trains_on_text_that_members_give_and_gives_it_itself(
         first = await world.node("one", run=run_file, threads=1, nice=0, **{flag: True})
         await train(world, first)
         second = await world.node("two", join=invite_of(first), threads=1, nice=0)
-        await second.run_known.wait()
+        await second.joining.run_known.wait()
         service = await train(world, second)
         await until(service, lambda status: status["step"])
         assert service.status()["problems"] == []
-        while not len(second.given):  # noqa: ASYNC110 - as a person does
+        while not len(second.transfers.given):  # noqa: ASYNC110 - as a person does
             await trio.sleep(0.01)
 
     play(tmp_path, script)
@@ -75,11 +75,11 @@ def test_text_that_nobody_meant_to_publish_stays_where_it_is(tmp_path: Path) -> 
         service = await train(world, first)
         await until(service, lambda status: status["step"])
         second = await world.node("two", join=invite_of(first), threads=1, nice=0)
-        await second.run_known.wait()
+        await second.joining.run_known.wait()
         joiner = await train(world, second)
         status = await until(joiner, lambda status: status["problems"])
         assert "--data PATH" in status["problems"][0]
-        assert len(first.given) == 0
+        assert len(first.transfers.given) == 0
 
     play(tmp_path, script)
     assert not list(tmp_path.glob("*/runs/*/*text"))

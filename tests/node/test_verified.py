@@ -64,11 +64,11 @@ def test_a_liar_is_banned_by_everybody_and_the_others_go_on(
         liar = nodes.pop()
         liars.add(liar.peer_id)
         for node in (*nodes, liar):
-            await node.run_known.wait()
-            world.nursery.start_soon(node.services.keep_running, node.banning)
+            await node.joining.run_known.wait()
+            world.nursery.start_soon(node.machine.services.keep_running, node.machine.banning)
         services = [await train(world, node) for node in nodes]
         await train(world, liar)
-        while not all(node.banning.is_banned(liar.peer_id) for node in nodes):  # noqa: ASYNC110
+        while not all(node.machine.banning.is_banned(liar.peer_id) for node in nodes):  # noqa: ASYNC110
             await trio.sleep(0.05)
         modes = [service._mode for service in services]
         assert all(isinstance(mode, CollectiveMode) for mode in modes)
@@ -78,7 +78,9 @@ def test_a_liar_is_banned_by_everybody_and_the_others_go_on(
             for mode, then in zip(modes, before, strict=True)
         ):
             await trio.sleep(0.05)
-        assert [ban.peer for node in nodes for ban in node.banning.live()] == 3 * [liar.peer_id]
+        assert [ban.peer for node in nodes for ban in node.machine.banning.live()] == 3 * [
+            liar.peer_id
+        ]
 
     play(tmp_path, script)
 
@@ -113,11 +115,11 @@ def test_a_member_that_cheats_only_in_the_last_round_is_banned(
         nodes = [first, *[await world.node(join=invite_of(first)) for _ in range(3)]]
         liars.add(liar := nodes[-1].peer_id)
         for node in nodes:
-            await node.run_known.wait()
+            await node.joining.run_known.wait()
             await train(world, node)
         for node in nodes[:-1]:
             await until_banned(node, liar)
-            assert len(node.banning.live()) == 1
+            assert len(node.machine.banning.live()) == 1
 
     play(tmp_path, script)
 

@@ -9,8 +9,8 @@ import torch
 import trio
 from safetensors.torch import load_file
 
-from murmura.node.assembly.crediting import Crediting
-from murmura.node.assembly.starter import watch_beginning
+from murmura.node.participation.crediting import Crediting
+from murmura.node.training.starter import watch_beginning
 from murmura.protocols.founding import ADMISSION, MODEL_HOLDER
 from murmura.protocols.moe import evidence, returning
 from murmura.swarm.state.abandoned import scan_abandoned
@@ -64,8 +64,8 @@ class Week:
             self._invite = self._invite or invite_of(node)
             for other in self.nodes.values():  # as the DHT would
                 if other is not node:
-                    await node.host.connect(other.host.addresses()[0])
-            await node.run_known.wait()
+                    await node.machine.host.connect(other.machine.host.addresses()[0])
+            await node.joining.run_known.wait()
             await nursery.start(node.checkpoints.run)
             await nursery.start(Crediting(node).run)
             watch_beginning(node, nursery)
@@ -109,7 +109,7 @@ class Week:
     async def finish(self):
         await self.until(lambda: all(s.progress().finished for s in self.services.values()))
         assert not any(service.progress().problems for service in self.services.values())
-        assert not any(node.guard.faults() for node in self.nodes.values())
+        assert not any(node.machine.guard.faults() for node in self.nodes.values())
 
     def step(self, name):
         return self.services[name].progress().step or 0

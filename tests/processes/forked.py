@@ -24,7 +24,7 @@ _CLONE_NEWNET: Final = 0x40000000
 _LOADED_BEFORE: Final = [
     "murmura.node.cli.commands.run",
     "murmura.node.assembly.daemon",
-    "murmura.node.assembly.training",
+    "murmura.node.training.service",
     "murmura.swarm.gossip.mode",
     "murmura.swarm.pipeline.mode",
     "tests.processes.points",

@@ -13,8 +13,6 @@ import pytest
 import trio
 
 from murmura.node.assembly.daemon import serve
-from murmura.node.assembly.network import Network
-from murmura.node.assembly.node import Node
 from murmura.node.control.client import ControlClient
 from murmura.node.control.server import listen
 from murmura.node.errors import BusyError, ControlError, NodeError
@@ -22,6 +20,8 @@ from murmura.node.host.config import NodeConfig
 from murmura.node.host.identity import Identity
 from murmura.node.host.paths import Paths
 from murmura.node.host.systemd import Supervisor
+from murmura.node.machine.network import Network
+from murmura.node.participation.participation import Participation
 from murmura.node.services import Service
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.swarm.mode import Progress
@@ -54,7 +54,7 @@ class Training:
 
     name = "pipeline"
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Participation) -> None:
         self.node = node
         self.up = trio.Event()
         self.drained = False
@@ -62,14 +62,14 @@ class Training:
         self.can_drain = trio.Event()
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-        self.node.lifecycle.needs_state(self.name, "fetching stage 1")
+        self.node.machine.lifecycle.needs_state(self.name, "fetching stage 1")
         self.up.set()
         task_status.started()
         await trio.sleep_forever()
 
     async def drain(self, deadline_s: float) -> None:
         await self.can_drain.wait()
-        self.network_was_there = await self.node.directory.announce("still/here", b"x", 60)
+        self.network_was_there = await self.node.machine.directory.announce("still/here", b"x", 60)
         self.drained = True
 
     def status(self) -> dict[str, Any]:
@@ -108,7 +108,7 @@ class Scene:
         self.training: Training | None = None
         self.left = False
 
-    def build(self, node: Node) -> Iterable[Service]:
+    def build(self, node: Participation) -> Iterable[Service]:
         self.training = Training(node)
         return [self.training]
 
@@ -150,8 +150,8 @@ def test_a_drain_ends_work_first_and_the_network_last(tmp_path: Path) -> None:
         training = await scene.trained()
         assert (await scene.ask("status"))["life"]["state"] == "syncing"
         await scene.ask("drain", deadline_s=7)
-        assert training.node.lifecycle.snapshot.state is LifecycleState.DRAINING
-        assert training.node.refuses_work() == "this node is leaving"
+        assert training.node.machine.lifecycle.snapshot.state is LifecycleState.DRAINING
+        assert training.node.machine.refuses_work() == "this node is leaving"
         # The control socket answers while draining, since a drain may take long.
         assert (await scene.ask("status"))["life"]["state"] == "draining"
         training.can_drain.set()
@@ -169,7 +169,7 @@ def test_leaving_at_once_waits_for_no_drain(tmp_path: Path) -> None:
     async def script(scene: Scene, nursery: trio.Nursery) -> None:
         training = await scene.trained()
         await scene.ask("drain", deadline_s=3600)
-        training.node.lifecycle.leave("asked by the test")
+        training.node.machine.lifecycle.leave("asked by the test")
 
     scene = Scene(tmp_path)
     scene.play(script)
@@ -236,7 +236,7 @@ def test_http_is_served_from_ready_until_the_node_has_left(tmp_path: Path) -> No
         port = int(address.rpartition(":")[2])
         assert (await get(port, "/startupz")).status == 200
         assert (await get(port, "/readyz")).status == 503
-        training.node.lifecycle.has_state("pipeline", "has it")
+        training.node.machine.lifecycle.has_state("pipeline", "has it")
         assert (await get(port, "/readyz")).status == 200
         assert "murmura_step 41.0" in (await get(port, "/metrics")).text
         training.stalled_s = 999.0

@@ -9,11 +9,11 @@ import pytest
 from click.testing import CliRunner
 
 from murmura.node.assembly import daemon
-from murmura.node.assembly.disclosure import what_leaves
 from murmura.node.cli import consent
 from murmura.node.cli.commands import new, run
 from murmura.node.errors import ConfigError
 from murmura.node.host.config import NodeConfig
+from murmura.node.monitoring.disclosure import what_leaves
 from murmura.node.run.choice import Choice
 from murmura.node.run.file import read_run_file
 from murmura.node.run.last_run import RESTARTED, keep_last_run

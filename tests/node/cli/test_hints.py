@@ -23,7 +23,10 @@ PREFIX = r"`|<code>|bin/|\$[ (]|&& |-- |: |then |exec \w+ |timeout \d+ |=\S+ "
 LINE = r"murmura ((?:[a-z]|--)[^`<>|;&#)\n]*)"
 
 SHOWN_BY = {
-    "node/assembly/": ["run"],
+    "node/amendments/spreading/": ["run"],
+    "node/files/": ["run"],
+    "node/joining/": ["run"],
+    "node/monitoring/": ["run"],
     "node/cli/changed_run.py": ["amend"],  # it composes that command
     "node/cli/consent.py": ["run"],
     "node/cli/data_section.py": ["new", "run", "config data"],

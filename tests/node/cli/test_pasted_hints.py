@@ -7,10 +7,10 @@ import sys
 import click
 import pytest
 
-from murmura.node.assembly.terminal import _say, end_lines, first_lines
 from murmura.node.cli.entry import run
 from murmura.node.host.hints import complete_command, complete_hints
 from murmura.node.host.logs import TerminalFormatter
+from murmura.node.monitoring.terminal import _say, end_lines, first_lines
 from murmura.node.run.join_command import JoinCommand
 from murmura.swarm.mode import Progress
 from tests.node.cli.test_hints import COMMANDS, unknown_flags

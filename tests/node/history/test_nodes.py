@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 import trio
 
-from murmura.node.assembly.crediting import Crediting, ask_members
-from murmura.node.assembly.recording import Recording, history_of
 from murmura.node.cli.entry import run as cli
+from murmura.node.participation.crediting import Crediting, ask_members
+from murmura.node.participation.recording import Recording, history_of
 from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
 from tests.node.nodes import invite_of
 from tests.node.test_collective import finished, play, train, until
@@ -25,8 +25,8 @@ TOKENS = STEPS * 4 * 16
 async def open_node(world, name, joins=None, **flags):
     flags |= {"join": invite_of(joins)} if joins else {"run": str(world.folder / "run.toml")}
     node = await world.node(name, data=str(world.folder / "text.txt"), threads=1, nice=0, **flags)
-    node.config = replace(node.config, name=name)
-    await node.run_known.wait()
+    node.machine.config = replace(node.machine.config, name=name)
+    await node.joining.run_known.wait()
     await world.nursery.start(node.checkpoints.run)
     for service in (Crediting(node), Recording(node)):
         await world.nursery.start(service.run)
@@ -138,7 +138,7 @@ def test_a_private_run_sends_its_table_only_to_members_that_ask(tmp_path):
         one = await open_node(world, "one", private=True)
         two = await open_node(world, "two", one)
         outsider = await open_node(world, "outsider")
-        await outsider.host.connect(one.host.addresses()[0])
+        await outsider.machine.host.connect(one.machine.host.addresses()[0])
         for node, request, is_sent in (
             (two, CONTRIBUTIONS_REQUEST, True),
             (two, {}, False),

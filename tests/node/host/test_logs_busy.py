@@ -14,10 +14,10 @@ import pytest
 import trio
 import trio.testing
 
-from murmura.node.assembly.heartbeat import beat, watch_health
-from murmura.node.assembly.node import Node
 from murmura.node.host.logs import RepeatFilter
 from murmura.node.host.systemd import Supervisor
+from murmura.node.monitoring.heartbeat import beat, watch_health
+from murmura.node.participation.participation import Participation
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.swarm.mode import Progress
 from tests.node.nodes import World, invite_of, open_world
@@ -88,20 +88,20 @@ def written() -> Iterator[Written]:
         root.setLevel(before)
 
 
-async def busy_node(world: World, **flags: Any) -> Node:
+async def busy_node(world: World, **flags: Any) -> Participation:
     node = await world.node(**flags)
-    world.nursery.start_soon(node.services.keep_running, Busy())
+    world.nursery.start_soon(node.machine.services.keep_running, Busy())
     world.nursery.start_soon(beat, node, Supervisor({}))
     world.nursery.start_soon(watch_health, node)
     return node
 
 
-async def flap(node: Node) -> None:
+async def flap(node: Participation) -> None:
     """Fall behind and catch up, again and again."""
     while True:
-        node.lifecycle.needs_state("pipeline", "steps were missed")
+        node.machine.lifecycle.needs_state("pipeline", "steps were missed")
         await trio.sleep(3)
-        node.lifecycle.has_state("pipeline", "caught up")
+        node.machine.lifecycle.has_state("pipeline", "caught up")
         await trio.sleep(7)
 
 
@@ -114,7 +114,7 @@ def test_over_an_hour_no_phrase_is_written_more_than_once_a_minute(tmp_path: Pat
                 await world.node(join=invite_of(node))
                 world.nursery.start_soon(flap, node)
                 await trio.sleep(HOUR_S)
-                assert node.lifecycle.snapshot.state in (
+                assert node.machine.lifecycle.snapshot.state in (
                     LifecycleState.SERVING,
                     LifecycleState.SYNCING,
                 )

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 import trio
 
-from murmura.node.assembly.training import build_services
 from murmura.node.http.metrics import metric_units
 from murmura.node.modes import MODES
 from murmura.node.services import ServiceGroup
+from murmura.node.training.building import build_services
 from murmura.swarm.units import Unit
 from tests.node.nodes import World, invite_of, open_world
 from tests.node.runs import sha256_of_text, write_right_run
@@ -83,12 +83,12 @@ async def section_of(world: World, run_file: str, mode: str) -> dict[str, Any]:
     wanted = {metric.key for metric in MODES[mode].metrics}
     first = await world.node(run=run_file, threads=1, nice=0)
     second = await world.node(join=invite_of(first), data=data_of(run_file), threads=1, nice=0)
-    await second.run_known.wait()
+    await second.joining.run_known.wait()
     for node in (first, second):
         for service in build_services(node):
-            world.nursery.start_soon(ServiceGroup.keep_running, node.services, service)
+            world.nursery.start_soon(ServiceGroup.keep_running, node.machine.services, service)
     while True:
-        for member in first.services.members:
+        for member in first.machine.services.members:
             section = member.service.status() if member.service.name == mode else {}
             if wanted <= section.keys() and section.get("accuracy", 0.0) is not None:
                 return section

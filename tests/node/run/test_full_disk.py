@@ -13,9 +13,8 @@ import torch
 import trio
 
 from benchmarks.week.disk import Disks
+from murmura.node.amendments.spreading.service import Amendments
 from murmura.node.amendments.store import Store
-from murmura.node.assembly.amendments import Amendments
-from murmura.node.assembly.restart import wait_until_stored
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.errors import LostError, NodeError
 from murmura.node.host.config import NodeConfig
@@ -23,6 +22,7 @@ from murmura.node.host.files import write_atomically
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.room import Room
 from murmura.node.security.banning import Banning
+from murmura.node.training.restart import wait_until_stored
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.validation import Validation
 from murmura.swarm.data.errors import DataError
@@ -182,7 +182,7 @@ def test_an_amendment_is_stored_once_there_is_room(tmp_path, full):
     async def script(world):
         owner = await world.node(spec=chain.original)
         member = await world.node(join=invite_of(owner))
-        await member.run_known.wait()
+        await member.joining.run_known.wait()
         Store(owner.membership.folder, chain.original).keep(chain)
         full.add(member.membership.folder)
         for service in member.checkpoints, Amendments(member), Amendments(owner):
@@ -203,12 +203,12 @@ def test_the_restart_for_an_amendment_waits_until_its_phase_is_stored(tmp_path, 
         store = Store(node.membership.folder, chain.original)
         store.keep(chain)
         full.add(node.membership.folder)
-        for service in node.checkpoints, node.pausing, Amendments(node):
+        for service in node.checkpoints, node.machine.pausing, Amendments(node):
             await world.nursery.start(service.run)
-        await node.lifecycle.drain_asked.wait()
+        await node.machine.lifecycle.drain_asked.wait()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(wait_until_stored, node)
-            await eventually(lambda: "the next phase" in node.lifecycle.delay)
+            nursery.start_soon(wait_until_stored, node.machine, node.checkpoints)
+            await eventually(lambda: "the next phase" in node.machine.lifecycle.delay)
             full.clear()
         store.enter_scheduled()
         assert store.active().rank == chain.rank
@@ -220,13 +220,15 @@ def test_the_latest_bans_are_stored_once_there_is_room(tmp_path, full):
     async def script(world):
         node = await world.node(run=world.run_file())
         await world.nursery.start(node.checkpoints.run)
-        full.add(node.paths.state_dir)
+        full.add(node.machine.paths.state_dir)
         for reason in "first", "second":
-            node.banning.ban(STRANGER.peer_id, reason)
+            node.machine.banning.ban(STRANGER.peer_id, reason)
         assert "the list of bans is not stored" in node.checkpoints.problem
         full.clear()
         await eventually(lambda: not node.checkpoints.problem)
-        restarted = Banning(node.paths.state_dir, node.host, node.network.unix_s)
+        restarted = Banning(
+            node.machine.paths.state_dir, node.machine.host, node.machine.network.unix_s
+        )
         assert [ban.reason for ban in restarted.live()] == ["second"]
 
     play(tmp_path, script)

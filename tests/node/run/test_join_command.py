@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from murmura.node.assembly import daemon
-from murmura.node.assembly.terminal import checkpoint_line
 from murmura.node.cli.commands import run as run_command
 from murmura.node.host.systemd import Supervisor
+from murmura.node.monitoring.terminal import checkpoint_line
 from murmura.node.run.join_command import JoinCommand, join_command
 from murmura.protocols.run import ExamplesSpec, OwnDataSpec
 from tests.node.nodes import RUN_TOML, World, make_startup
@@ -37,7 +37,7 @@ def test_the_printed_command_trains_and_each_stop_names_its_checkpoint(
 
     async def script(world: World) -> None:
         first = await world.node("one", run=run_file, threads=1, nice=0)
-        first.data_place = str(tmp_path / "letters")
+        first.transfers.data_place = str(tmp_path / "letters")
         daemon._say_ready(first, Supervisor({}), aloud=True)
         words = shlex.split(capsys.readouterr().out)
         assert words[:4] == ["murmura", "run", "letters", "--join"]
@@ -50,11 +50,11 @@ def test_the_printed_command_trains_and_each_stop_names_its_checkpoint(
         second = await world.node(
             "two", join=given["join"], data=given["text"], threads=1, nice=0, checkpoints=False
         )
-        await second.run_known.wait()
+        await second.joining.run_known.wait()
         status = await until(await train(world, second), finished)
         assert status["in_run"]
         assert status["problems"] == []
-        assert not len(first.given), "the text is not shared"
+        assert not len(first.transfers.given), "the text is not shared"
         assert checkpoint_line(second).endswith("checkpoints are turned off")
 
     play(tmp_path, script)

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from murmura.node.assembly.node import Node
+from murmura.node.participation.participation import Participation
 from murmura.node.script.join import Swarm
 from murmura.protocols.run import RunSpec
 from tests.node.nodes import World, invite_of, open_world
@@ -33,8 +33,8 @@ class _Thread:
 class WorldSwarm(Swarm):
     """A swarm that is entered, of a node on the in-memory network."""
 
-    def __init__(self, node: Node) -> None:
-        super().__init__(lambda *folders: None, node.paths.state_dir)
+    def __init__(self, node: Participation) -> None:
+        super().__init__(lambda *folders: None, node.machine.paths.state_dir)
         self._node = node
         self._token = trio.lowlevel.current_trio_token()
         self._thread: Any = _Thread()
@@ -45,9 +45,9 @@ class WorldSwarm(Swarm):
         assert node is not None
         async with trio.open_nursery() as nursery:
             for service in await trio.to_thread.run_sync(self._build, node):
-                nursery.start_soon(node.services.keep_running, service)
-            await node.lifecycle.drain_asked.wait()
-            await node.services.drain(node.lifecycle.drain_s)
+                nursery.start_soon(node.machine.services.keep_running, service)
+            await node.machine.lifecycle.drain_asked.wait()
+            await node.machine.services.drain(node.machine.lifecycle.drain_s)
             nursery.cancel_scope.cancel()
         self._thread.end()
 
@@ -56,7 +56,7 @@ def play(folder: Path, run: RunSpec, *scripts: Callable[[Swarm], Result]) -> lis
     """Run each script with a swarm of its own; the first begins the run. Return what they return."""
     results: dict[int, Result] = {}
 
-    async def one(world: World, place: int, node: Node) -> None:
+    async def one(world: World, place: int, node: Participation) -> None:
         swarm = WorldSwarm(node)
         world.nursery.start_soon(swarm.serve)
         try:
@@ -78,7 +78,7 @@ def play(folder: Path, run: RunSpec, *scripts: Callable[[Swarm], Result]) -> lis
                     nursery.start_soon(one, world, 0, first)
                     for place in range(1, len(scripts)):
                         node = await world.node(str(place), join=invite_of(first), nice=0)
-                        await node.run_known.wait()
+                        await node.joining.run_known.wait()
                         nursery.start_soon(one, world, place, node)
 
     trio.run(main)

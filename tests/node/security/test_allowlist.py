@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 import trio
 
-from murmura.node.assembly.commands import command_table
-from murmura.node.assembly.node import Node
+from murmura.node.control.handlers.commands import command_table
 from murmura.node.errors import ControlError
 from murmura.node.host.identity import Identity
+from murmura.node.participation.participation import Participation
 from murmura.node.security.allowlist import FILE, Allowlist
 from murmura.protocols.allowlist import Introduction, new_list
 from murmura.protocols.errors import RemoteProtocolError
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.trio
 STRANGER = SeededSigner(7)
 
 
-async def owner_of(world: World) -> Node:
+async def owner_of(world: World) -> Participation:
     """Start the node that says who may take part."""
     folder = world.folder / "owner"
     folder.mkdir(mode=0o700)
@@ -37,9 +37,9 @@ async def owner_of(world: World) -> Node:
     return await start(world, "owner", run=run)
 
 
-async def start(world: World, name: str, **flags: Any) -> Node:
+async def start(world: World, name: str, **flags: Any) -> Participation:
     node = await world.node(name, **flags)
-    world.nursery.start_soon(node.services.keep_running, node.allowlist)
+    world.nursery.start_soon(node.machine.services.keep_running, node.allowlist)
     return node
 
 
@@ -48,7 +48,7 @@ async def until(condition: Callable[[], bool]) -> None:
         await trio.sleep(0.02)
 
 
-async def call_for_ever(node: Node, peer: PeerID) -> None:
+async def call_for_ever(node: Participation, peer: PeerID) -> None:
     while True:
         await node.caller.call(peer, "run", {}, deadline_s=PATIENCE_S)
         await trio.sleep(0.02)
@@ -67,14 +67,14 @@ def test_who_knocks_takes_part_once_the_owner_lets_it_in_and_until_it_does_no_mo
             str(friend.peer_id)
         ]
         await commands["admit"]({"peer": friend.peer_id.short})
-        friend.lifecycle.redial.set()
-        await friend.run_known.wait()
+        friend.machine.lifecycle.redial.set()
+        await friend.joining.run_known.wait()
         await until(lambda: friend.allowlist.peers == (friend.peer_id,))
         assert not friend.allowlist.problem
 
         stranger = await start(world, "stranger", join=invite_of(owner))
         await until(lambda: bool(stranger.allowlist.problem))
-        await stranger.host.connect(friend.host.addresses()[0])
+        await stranger.machine.host.connect(friend.machine.host.addresses()[0])
         with pytest.raises(CALL_FAILURES):
             await stranger.caller.call(friend.peer_id, "run", {}, deadline_s=PATIENCE_S)
 
@@ -101,7 +101,11 @@ def test_only_the_owner_writes_the_list_and_it_outlives_the_node(tmp_path: Path)
 
         def again() -> Allowlist:
             return Allowlist(
-                owner.membership, owner.signer, owner.network.host, owner.guard, owner.rates
+                owner.membership,
+                owner.machine.signer,
+                owner.machine.network.host,
+                owner.machine.guard,
+                owner.machine.rates,
             )
 
         assert again().peers == (STRANGER.peer_id,)
@@ -127,13 +131,17 @@ def test_a_damaged_list_fails_closed_and_no_list_goes_to_a_refused_peer(tmp_path
     async def script(world: World) -> None:
         owner = await owner_of(world)
         owner.allowlist.admit(STRANGER.peer_id)
-        outsider = await start(world, "out", join=invite_of(owner), run=owner.config.run)
+        outsider = await start(world, "out", join=invite_of(owner), run=owner.machine.config.run)
         await until(lambda: bool(outsider.allowlist.problem))
         assert outsider.allowlist.peers == ()
 
         (outsider.membership.folder / FILE).write_bytes(b"\xc1torn")
         guests = Allowlist(
-            outsider.membership, outsider.signer, outsider.host, outsider.guard, outsider.rates
+            outsider.membership,
+            outsider.machine.signer,
+            outsider.machine.host,
+            outsider.machine.guard,
+            outsider.machine.rates,
         )
         assert guests.refuses(STRANGER.peer_id)
         guests._take(Introduction(known=owner.allowlist._list))

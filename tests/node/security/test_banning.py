@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from murmura.node.assembly.commands import command_table
+from murmura.node.control.handlers.commands import command_table
 from murmura.node.errors import ControlError
 from murmura.node.security.banning import FILE, Banning
 from murmura.swarm.calls import CALL_FAILURES
@@ -35,20 +35,20 @@ def test_a_banned_node_is_hung_up_on_and_heard_again_once_pardoned(tmp_path: Pat
     async def script(world: World) -> None:
         one = await world.node(run=world.run_file())
         other = await world.node(join=invite_of(one))
-        await other.run_known.wait()
-        world.nursery.start_soon(one.services.keep_running, one.banning)
+        await other.joining.run_known.wait()
+        world.nursery.start_soon(one.machine.services.keep_running, one.machine.banning)
         commands = command_table(one)
         assert (await commands["ban"]({"peer": other.peer_id.short, "reason": "lies"}))[
             "peer_id"
         ] == str(other.peer_id)
-        while one.peer_id in await other.host.peers():  # noqa: ASYNC110 - it is hung up on
+        while one.peer_id in await other.machine.host.peers():  # noqa: ASYNC110 - it is hung up on
             await trio.sleep(0.01)
         with pytest.raises(CALL_FAILURES):
             await other.caller.call(one.peer_id, "run", {}, deadline_s=1.0)
         (row,) = (await commands["bans"]({}))["bans"]
         assert (row["peer_id"], row["reason"]) == (str(other.peer_id), "lies")
         assert (await commands["pardon"]({"peer": str(other.peer_id)}))["was_banned"]
-        assert await other.host.connect(one.host.addresses()[0]) == one.peer_id
+        assert await other.machine.host.connect(one.machine.host.addresses()[0]) == one.peer_id
         assert (await commands["bans"]({}))["bans"] == []
 
     play(tmp_path, script)
@@ -64,11 +64,11 @@ def test_who_is_meant_must_be_clear(tmp_path: Path) -> None:
             await ban({"peer": str(node.peer_id)})
         with pytest.raises(ControlError, match="for_s"):
             await ban({"peer": str(LIAR), "for_s": -1})
-        node.names |= {LIAR: "bob", SeededSigner(8).peer_id: "bob"}
+        node.names.known |= {LIAR: "bob", SeededSigner(8).peer_id: "bob"}
         with pytest.raises(ControlError, match="2 peers"):
             await ban({"peer": "bob"})
         await ban({"peer": str(LIAR)})
-        assert node.banning.is_banned(LIAR)
+        assert node.machine.banning.is_banned(LIAR)
 
     play(tmp_path, script)
 

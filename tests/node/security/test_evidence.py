@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from murmura.node.assembly.node import Node
-from murmura.node.assembly.status import unhealthy_reasons
-from murmura.node.assembly.training import evidence_of
+from murmura.node.monitoring.status import unhealthy_reasons
+from murmura.node.participation.participation import Participation
 from murmura.node.security import evidence
 from murmura.node.security.evidence import EvidenceService
+from murmura.node.training.building import evidence_of
 from murmura.protocols import bans
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.evidence import Contradiction, encode_evidence
@@ -27,20 +27,20 @@ pytestmark = pytest.mark.trio
 LIAR = SeededSigner(77)
 
 
-def contradiction(node: Node, signer: SeededSigner = LIAR, about: int = 0) -> bytes:
+def contradiction(node: Participation, signer: SeededSigner = LIAR, about: int = 0) -> bytes:
     run, matter = node.membership.run_id, digest("a matter", about)
     one, other = (sign(signer, run, matter, digest(said)) for said in ("yes", "no"))
     return encode_evidence(Contradiction(signer.peer_id, matter, one, other))
 
 
-def listen(world: World, node: Node) -> EvidenceService:
+def listen(world: World, node: Participation) -> EvidenceService:
     service = evidence_of(node)
-    world.nursery.start_soon(node.services.keep_running, service)
+    world.nursery.start_soon(node.machine.services.keep_running, service)
     return service
 
 
-async def until_banned(node: Node, liar: PeerID) -> None:
-    while not node.banning.is_banned(liar):  # noqa: ASYNC110 - as a person looks
+async def until_banned(node: Participation, liar: PeerID) -> None:
+    while not node.machine.banning.is_banned(liar):  # noqa: ASYNC110 - as a person looks
         await trio.sleep(0.01)
 
 
@@ -48,16 +48,16 @@ def test_what_one_finds_all_hear_and_newcomers_are_told(tmp_path: Path) -> None:
     async def script(world: World) -> None:
         one = await world.node(run=world.run_file())
         other = await world.node(join=invite_of(one))
-        await other.run_known.wait()
+        await other.joining.run_known.wait()
         services = [listen(world, node) for node in (one, other)]
         await trio.sleep(0.1)  # to a topic that nobody listens to yet nobody listens
         services[0].found(contradiction(one))
         await until_banned(other, LIAR.peer_id)
         late = await world.node(join=invite_of(one))
-        await late.run_known.wait()
+        await late.joining.run_known.wait()
         listen(world, late)
         await until_banned(late, LIAR.peer_id)
-        assert not any(sum(node.guard.faults().values()) for node in (one, other, late))
+        assert not any(sum(node.machine.guard.faults().values()) for node in (one, other, late))
 
     play(tmp_path, script)
 
@@ -66,15 +66,15 @@ def test_what_proves_nothing_bans_nobody_and_is_blamed_on_its_sender(tmp_path: P
     async def script(world: World) -> None:
         one = await world.node(run=world.run_file())
         other = await world.node(join=invite_of(one))
-        await other.run_known.wait()
+        await other.joining.run_known.wait()
         service = listen(world, one)
         await trio.sleep(0.1)
         raw = contradiction(one)
-        await other.host.publish(service._topic, raw[:-1] + bytes([raw[-1] ^ 1]))
-        while not one.guard.faults():  # noqa: ASYNC110
+        await other.machine.host.publish(service._topic, raw[:-1] + bytes([raw[-1] ^ 1]))
+        while not one.machine.guard.faults():  # noqa: ASYNC110
             await trio.sleep(0.01)
-        assert list(one.guard.faults()) == [other.peer_id]
-        assert not one.banning.live()
+        assert list(one.machine.guard.faults()) == [other.peer_id]
+        assert not one.machine.banning.live()
 
     play(tmp_path, script)
 
@@ -93,9 +93,9 @@ def test_signatures_from_several_proofs_count_together(tmp_path: Path) -> None:
         liar = JUDGEMENT.members[JUDGEMENT.accused]
         service.found(proofs[0])
         service.found(proofs[0])
-        assert not node.banning.is_banned(liar)
+        assert not node.machine.banning.is_banned(liar)
         service.found(proofs[1])
-        assert node.banning.is_banned(liar)
+        assert node.machine.banning.is_banned(liar)
 
     play(tmp_path, script)
 
@@ -105,10 +105,12 @@ def test_a_node_is_told_when_the_others_have_evidence_against_it(tmp_path: Path)
         node = await world.node(run=world.run_file())
         service = evidence_of(node)
         run, matter = node.membership.run_id, digest("a matter")
-        one, other = (sign(node.signer, run, matter, digest(said)) for said in ("yes", "no"))
+        one, other = (
+            sign(node.machine.signer, run, matter, digest(said)) for said in ("yes", "no")
+        )
         service.found(encode_evidence(Contradiction(node.peer_id, matter, one, other)))
         assert any("evidence that it signed" in reason for reason in unhealthy_reasons(node))
-        assert not node.banning.live()
+        assert not node.machine.banning.live()
 
     play(tmp_path, script)
 
@@ -121,9 +123,9 @@ def test_a_node_that_has_found_few_judges_does_not_take_them_for_a_majority(tmp_
         service.judges = lambda: [JUDGEMENT.members[vote.member] for vote in votes]
         service.is_judge = lambda peer: peer in JUDGEMENT.members
         service.found(encode_evidence(dataclasses.replace(JUDGEMENT, votes=votes)))
-        assert not node.banning.live()
+        assert not node.machine.banning.live()
         service.found(encode_evidence(JUDGEMENT))
-        assert node.banning.live()
+        assert node.machine.banning.live()
 
     play(tmp_path, script)
 
@@ -146,7 +148,7 @@ def test_a_flood_of_evidence_displaces_no_proof_or_ban_of_a_member(
         for number in range(20):
             service._take(contradiction(node, friend, number))
         assert contradiction(node) in service._newest()
-        assert node.banning.is_banned(LIAR.peer_id)
-        assert node.banning.is_banned(friend.peer_id)
+        assert node.machine.banning.is_banned(LIAR.peer_id)
+        assert node.machine.banning.is_banned(friend.peer_id)
 
     play(tmp_path, script)

@@ -133,13 +133,13 @@ def test_a_pipeline_passes_an_unreadable_shard(corpus, tokenizer, tmp_path):
         with trio.fail_after(PATIENCE_S):
             async with open_world(tmp_path) as world:
                 first = await world.node(run=world.run_file(text), private=True, threads=1, nice=0)
-                first.data_place = str(corpus)
+                first.transfers.data_place = str(corpus)
                 second = await world.node(join=invite_of(first), threads=1, nice=0)
-                await second.run_known.wait()
+                await second.joining.run_known.wait()
                 for service in [await train(world, node) for node in (first, second)]:
                     status = await until(service, finished)
                     assert not status["problems"]
                 assert path.name in str([node.progress().warnings for node in (first, second)])
-                assert not any(node.guard.faults() for node in (first, second))
+                assert not any(node.machine.guard.faults() for node in (first, second))
 
     trio.run(main)

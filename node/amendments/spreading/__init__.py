@@ -1,0 +1,1 @@
+"""The service that spreads amendments, and fetches what the next phase needs."""

@@ -1,0 +1,124 @@
+"""Collect the checkpoints of one step from other members, for a rewind."""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Final
+
+import trio
+
+from murmura.node.amendments.store import Store
+from murmura.node.files.transfers import Transfers
+from murmura.node.modes import info_of
+from murmura.node.security.allowlist import Allowlist
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import Natural, SchemaError, Size, decode, encode
+from murmura.protocols.state_calls import PartName
+from murmura.protocols.untrusted import decode_untrusted
+from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Refusal
+from murmura.swarm.files.fetching import FileFetcher
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.state.checkpoint import (
+    MANIFEST_BYTES_MAX,
+    MANIFEST_SUFFIX,
+    Checkpoint,
+    CheckpointRefusedError,
+    HexDigest,
+    folder_name,
+    read_manifest,
+    scan,
+    stem_of,
+)
+from murmura.swarm.state.chunks import FetchError
+
+log = logging.getLogger(__name__)
+
+SERVICE: Final = "stored"
+_CALL_S: Final = 280.0
+"""A member hashes its checkpoint before it answers."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    phase: Annotated[str, Size(1, 64)]
+    part: PartName
+    step: Natural
+
+
+@dataclass(frozen=True, slots=True)
+class Stored:
+    """The `files` service now has the manifest with this hash, and the file that it names."""
+
+    epoch: Natural
+    manifest: HexDigest
+
+
+class Gathering:
+    def __init__(
+        self, transfers: Transfers, allowlist: Allowlist, store: Store, caller: Caller
+    ) -> None:
+        self._transfers = transfers
+        self._run = transfers.membership.run
+        self._allowlist = allowlist
+        self._store = store
+        self._caller = caller
+        self._hashing = trio.Lock()
+
+    async def answer(self, incoming: Incoming) -> Answer:
+        wanted = decode_untrusted(Wanted, incoming.message)
+        is_shared = self._run.shares_steps and wanted.part in self._parts
+        async with self._hashing:
+            found = await trio.to_thread.run_sync(self._find, wanted) if is_shared else None
+            if found is None or self._allowlist.refuses(incoming.peer):
+                raise Refusal("not-here", "this node does not have that checkpoint")
+            try:
+                digest = hashlib.sha256(
+                    await trio.Path(found.manifest_file).read_bytes()
+                ).hexdigest()
+                await self._transfers.given.offer(found.manifest_file, digest)
+                await self._transfers.given.offer(found.file, found.manifest.sha256)
+            except OSError as error:
+                raise Refusal("not-here", "that checkpoint has just expired") from error
+        return Answer(encode(Stored(found.manifest.epoch, digest)))
+
+    async def gather(self, phase: str, step: int, into: Path) -> None:
+        """Download the parts that this node lacks, as far as members have them."""
+        async with ComputeThread("gathering") as hashing:
+            fetcher = FileFetcher(self._transfers.caller, hashing)
+            for wanted in (Wanted(phase, part, step) for part in self._parts):
+                if await trio.to_thread.run_sync(self._find, wanted):
+                    continue
+                for peer in await self._transfers.host.peers():
+                    try:
+                        await self._fetch(fetcher, peer, wanted, into / folder_name(wanted.part))
+                        break
+                    except (
+                        *CALL_FAILURES,
+                        CheckpointRefusedError,
+                        FetchError,
+                        OSError,
+                        SchemaError,
+                    ) as error:
+                        log.info("checkpoint not fetched: peer=%s reason=%s", peer, error)
+
+    async def _fetch(self, fetcher: FileFetcher, peer: PeerID, wanted: Wanted, into: Path) -> None:
+        answer = await self._caller.call(peer, SERVICE, encode(wanted), deadline_s=_CALL_S)
+        stored = decode(Stored, answer.message)
+        path = into / (stem_of(stored.epoch, wanted.step) + MANIFEST_SUFFIX)
+        await fetcher.fetch(path, stored.manifest, [peer], bytes_max=MANIFEST_BYTES_MAX)
+        manifest = await trio.to_thread.run_sync(read_manifest, path, self._run.run_id)
+        bytes_max = self._transfers.config.fetch_max_mb * 10**6
+        await fetcher.fetch(into / manifest.file, manifest.sha256, [peer], bytes_max=bytes_max)
+
+    @property
+    def _parts(self) -> tuple[str, ...]:
+        return info_of(self._run.mode).checkpoint_parts(self._run)
+
+    def _find(self, wanted: Wanted) -> Checkpoint | None:
+        folder = self._store.checkpoint_folders().get(wanted.phase)
+        stored = scan(folder, self._run.run_id)[0] if folder else []
+        key = wanted.part, wanted.step
+        return next((c for c in stored if (c.manifest.part, c.manifest.version) == key), None)

@@ -1,0 +1,1 @@
+"""The daemon's answers to control commands."""

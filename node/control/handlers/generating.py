@@ -1,0 +1,89 @@
+"""The control commands with which `murmura chat` and `murmura serve` generate through stages."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from murmura.node.control.server import Handler, Params
+from murmura.node.errors import ControlError
+from murmura.node.participation.participation import Participation
+from murmura.node.services import Generating
+from murmura.protocols.staged_inference.route import GenerationError
+
+if TYPE_CHECKING:
+    from murmura.swarm.staged_inference.client import GenerationClient
+
+
+def generation_commands(participation: Participation) -> dict[str, Handler]:
+    commands = {
+        "stages": _describe,
+        "session_open": _open,
+        "session_feed": _feed,
+        "session_close": _close,
+    }
+    return {
+        name: partial(_explaining, command, participation) for name, command in commands.items()
+    }
+
+
+async def _explaining(
+    command: Callable[[Participation, Params], Awaitable[Any]],
+    participation: Participation,
+    params: Params,
+) -> Any:
+    try:
+        return await command(participation, params)
+    except GenerationError as error:
+        code = "busy" if error.busy else "not-now"
+        raise ControlError(code, str(error), "see `murmura help pipeline-generation`") from error
+
+
+async def _describe(participation: Participation, params: Params) -> dict[str, Any] | None:
+    """Return None for a run without stages."""
+    run = participation.membership.spec
+    if run is None or not hasattr(run.table, "stages"):
+        return None
+    model = participation.local_run().model
+    return {
+        "step": _client(participation).swarm().step,
+        "run": participation.run.canonical_bytes(),
+        "folder": str(await trio.Path(getattr(model, "folder", "")).absolute()),
+    }
+
+
+async def _open(participation: Participation, params: Params) -> int:
+    return _client(participation).open()
+
+
+async def _feed(participation: Participation, params: Params) -> dict[str, Any]:
+    try:
+        tokens = [int(token) for token in str(params.get("tokens")).split()]
+    except ValueError as error:
+        raise ControlError("bad-params", "tokens must be integers separated by spaces") from error
+    return dataclasses.asdict(await _client(participation).feed(_session(params), tokens))
+
+
+async def _close(participation: Participation, params: Params) -> None:
+    _client(participation).close(_session(params))
+
+
+def _session(params: Params) -> int:
+    if not isinstance(number := params.get("session"), int):
+        raise ControlError("bad-params", "session must be a result of session_open")
+    return number
+
+
+def _client(participation: Participation) -> GenerationClient:
+    for member in participation.machine.services.members:
+        if isinstance(member.service, Generating) and (client := member.service.generation()):
+            return client
+    raise ControlError(
+        "not-now",
+        "this node cannot generate yet",
+        "wait until `murmura status` says serving; a paused node or a helper cannot generate",
+    )

@@ -1,0 +1,299 @@
+"""Fetches a run's missing model and text files from members, and serves them to others."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeAlias
+
+import trio
+
+from murmura.node.files.run_end import RunEnd
+from murmura.node.files.shards import ShardSupply
+from murmura.node.files.sharing import share_files
+from murmura.node.files.transfers import Transfers
+from murmura.node.run import model_store
+from murmura.node.run.file import options_of
+from murmura.node.run.file_places import MODEL, text_from_members
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec, ShardsSpec
+from murmura.protocols.run.files import (
+    LIST_BYTES_MAX,
+    NamedFile,
+    list_of,
+    list_untrusted,
+)
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.files.fetching import FileFetcher
+from murmura.swarm.files.sparse_model import SparseModel
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.huggingface.folder import (
+    PARTIAL_LIST,
+    check_files,
+    is_model_file,
+    is_weight_file,
+)
+from murmura.swarm.models.cut import Cut
+from murmura.swarm.state.chunks import FetchError
+from murmura.swarm.state.files import replacing, write_all
+
+log = logging.getLogger(__name__)
+
+_AGAIN_S: Final = 2.0
+_RESTORE_S: Final = 15.0
+_PATIENCE_S: Final = 5.0
+"""Members that have just started are still reading the files that they will serve."""
+_DONORS_MAX: Final = 16
+_WHAT_HELPS: Final = {
+    "model": "pass a local copy with --model DIR",
+    "text": "pass a local copy with --data PATH",
+}
+_PUBLIC_TEXT: Final = "; members of a public run serve it only with --share-text"
+
+_Fetch: TypeAlias = Callable[[Sequence[PeerID]], Awaitable[object]]
+"""Downloads something from these donors."""
+
+
+class _NotNeededError(Exception):
+    """No member serves the text, and the run has finished."""
+
+
+class RunFiles:
+    """The files of one run on this node.
+
+    Args:
+      run: the run, with its model's local path.
+      told: called with a human-readable description of the current download.
+    """
+
+    def __init__(
+        self, transfers: Transfers, run: RunSpec, end: RunEnd, *, told: Callable[[str], None]
+    ) -> None:
+        self.problem = ""
+        """Why a file is still missing."""
+        self.end = end
+        self._transfers = transfers
+        self.run = run
+        self._tell = told
+        self._folder = transfers.membership.folder
+        self._text = text_from_members(run, options_of(transfers.config), self._folder)
+        self._left_bytes = 0
+        self._fetched: set[Path] = set()
+        self._is_restoring = False
+        """Training continues meanwhile, so nothing is reported as missing."""
+        is_split = getattr(run.table, "stages", 1) > 1
+        self._weights_sha256: str = getattr(run.table, "weights_sha256", "") if is_split else ""
+        self._sparse: SparseModel | None = None
+        needs_shards = isinstance(run.data, ShardsSpec) and transfers.config.train
+        self.shards = ShardSupply(transfers, run, self.end) if needs_shards else None
+
+    # --- fetching ---
+
+    async def fetch(self, codec: ComputeThread) -> None:
+        """Fetch all files that this node needs, waiting for members that have them."""
+        self._sparse = None
+        await self._fetch_missing(codec)
+        self._fetched = await trio.to_thread.run_sync(self._downloads)
+
+    async def restore(self, codec: ComputeThread) -> None:
+        """Fetch deleted downloads again, for exports, members and the next start. Until cancelled."""
+        while self._fetched:
+            await trio.sleep(_RESTORE_S)
+            if missing := self._fetched - await trio.to_thread.run_sync(self._downloads):
+                self._is_restoring = True
+                try:
+                    await self._fetch_missing(codec)
+                except (DataError, FetchError, OSError) as error:
+                    log.info("deleted files are not restored yet: %s", error)
+                else:  # what is still missing is no longer needed, such as a temporary file
+                    self._fetched -= missing
+                    self._fetched |= await trio.to_thread.run_sync(self._downloads)
+                finally:
+                    self._is_restoring = False
+
+    def _downloads(self) -> set[Path]:
+        model = (self._folder / MODEL).glob("*") if model_store.is_downloaded(self._folder) else ()
+        return {path for path in (*model, self._text) if path and path.exists()}
+
+    async def _fetch_missing(self, codec: ComputeThread) -> None:
+        self._left_bytes = self._transfers.config.fetch_max_mb * 1_000_000
+        fetcher = FileFetcher(self._transfers.caller, codec)
+        model = self.run.model
+        data = self.run.data
+        ours = self._folder / MODEL
+        if isinstance(model, HuggingFaceSpec) and Path(model.folder) == ours:
+            if not ours.is_dir():
+                await self._fetch_model(fetcher, model)
+            deleted = await trio.to_thread.run_sync(model_store.deleted, self._folder, model.sha256)
+            for file in deleted:
+                await self._get(
+                    fetcher, ours / file.name, file.sha256, "model", bytes_max=file.byte_count
+                )
+        if (
+            isinstance(model, HuggingFaceSpec)
+            and await trio.Path(model.folder, PARTIAL_LIST).exists()
+        ):
+            await self._obtain("model", partial(self._open_sparse, model, codec))
+        if self._text is not None and not self._text.exists():
+            assert isinstance(data, DocumentsSpec)
+            with suppress(_NotNeededError):
+                await self._get(fetcher, self._text, data.sha256, "text", bytes_max=data.bytes_max)
+                log.info("fetched the run's text from members")
+        self._told("has all files of the run")
+        self.problem = ""
+
+    async def fetch_stage(self, cut: Cut) -> None:
+        """Fetch a pipeline stage's weights, waiting for members that have them."""
+
+        async def fetch(donors: Sequence[PeerID]) -> None:
+            assert self._sparse is not None  # `restore` may replace it between attempts
+            await self._sparse.fetch_stage(cut, donors, partial(self._progress, "model"))
+
+        if self._sparse is not None:
+            try:
+                await self._retry("model", fetch)
+            finally:
+                self.problem = ""
+
+    async def fetch_all_weights(self) -> None:
+        """Complete a pipeline's base model, to merge adapters into it. Raises DataError, OSError."""
+        if self._sparse is not None:
+            try:
+                await self._sparse.complete(await self._transfers.shuffled_peers())
+            except FetchError as error:
+                raise DataError(f"no member serves the rest of the base model: {error}") from error
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether the model directory lacks the weights of other stages."""
+        return self._sparse is not None and (self._folder / MODEL / PARTIAL_LIST).exists()
+
+    async def _open_sparse(
+        self, model: HuggingFaceSpec, codec: ComputeThread, donors: Sequence[PeerID]
+    ) -> None:
+        folder = Path(model.folder)
+        if not self._weights_sha256:
+            raise DataError(f"{folder} has only part of the weights: {_WHAT_HELPS['model']}")
+        files = await trio.to_thread.run_sync(check_files, folder, model.sha256, model.files)
+        sparse = SparseModel(
+            folder,
+            files,
+            self._weights_sha256,
+            caller=self._transfers.caller,
+            codec=codec,
+            given=self._transfers.given,
+            bytes_max=self._left_bytes,
+        )
+        await sparse.open(donors)
+        self._sparse = sparse
+
+    async def _fetch_model(self, fetcher: FileFetcher, model: HuggingFaceSpec) -> None:
+        link = partial(model_store.link_stored, sparse=bool(self._weights_sha256))
+        if await trio.to_thread.run_sync(link, self._folder, model.sha256):
+            return
+        place = self._folder / model_store.FILE_LIST
+        while True:
+            await self._get(fetcher, place, model.sha256, "model", bytes_max=LIST_BYTES_MAX)
+            try:
+                files = list_untrusted(await trio.Path(place).read_bytes(), model.sha256)
+                break
+            except RemoteProtocolError:  # truncated or foreign
+                await trio.Path(place).unlink()
+        if strange := [file.name for file in files if not is_model_file(file.name, model.files)]:
+            await self._refuse(f"the run's model has a file {min(strange)}, which no model needs")
+        listed = files
+        if self._weights_sha256:
+            files = tuple(file for file in files if not is_weight_file(file.name))
+        if (size := sum(file.byte_count for file in files)) > self._left_bytes:
+            await self._refuse(
+                f"the run's model has {size / 1e6:,.0f} MB, more than --fetch-max-mb {self._transfers.config.fetch_max_mb}"
+            )
+        coming = self._folder / model_store.DOWNLOAD
+        for file in sorted(files, key=lambda file: file.byte_count):
+            if not (coming / file.name).exists():
+                await self._get(
+                    fetcher, coming / file.name, file.sha256, "model", bytes_max=file.byte_count
+                )
+        if files != listed:
+            await trio.to_thread.run_sync(_write_list, coming / PARTIAL_LIST, listed)
+        await trio.to_thread.run_sync(model_store.store, self._folder, coming)
+        log.info("fetched the run's model from members: bytes=%d", size)
+
+    async def _get(
+        self, fetcher: FileFetcher, path: Path, sha256: str, what: str, *, bytes_max: int
+    ) -> None:
+        """Fetch one file from any member, retrying until it succeeds."""
+        bytes_max = min(bytes_max, self._left_bytes)
+        progress = partial(self._progress, what)
+        await self._obtain(
+            what, partial(fetcher.fetch, path, sha256, bytes_max=bytes_max, progress=progress)
+        )
+        self._left_bytes -= (await trio.Path(path).stat()).st_size
+
+    def _progress(self, what: str, done: int, total: int) -> None:
+        self.problem = ""  # a member serves it now
+        self._told(f"downloading the run's {what}: {done / 1e6:,.1f} of {total / 1e6:,.1f} MB")
+
+    def _advice(self, what: str) -> str:
+        is_public_text = what == "text" and self._transfers.membership.run_key is None
+        return _WHAT_HELPS[what] + (_PUBLIC_TEXT if is_public_text else "")
+
+    async def _attempt(self, fetch: _Fetch) -> None:
+        donors = (await self._transfers.shuffled_peers())[:_DONORS_MAX]
+        await self._transfers.room.write(partial(fetch, donors))
+
+    async def _obtain(self, what: str, fetch: _Fetch) -> None:
+        """After a failure `restore` starts over, because more may have been deleted."""
+        await (self._attempt(fetch) if self._is_restoring else self._retry(what, fetch))
+
+    async def _retry(self, what: str, fetch: _Fetch) -> None:
+        began_s = trio.current_time()
+        while True:
+            self._told(f"downloading the run's {what}")
+            try:
+                await self._attempt(fetch)
+            except DataError as error:
+                self._say(str(error))
+                await trio.sleep_forever()
+            except FetchError as error:
+                if what == "text" and self.problem and await self.end.is_reached():
+                    raise _NotNeededError from error
+                if trio.current_time() > began_s + _PATIENCE_S:
+                    self._say(
+                        f"the run's {what} is not on this machine, and no member serves it ({error}): {self._advice(what)}"
+                    )
+            except OSError as error:
+                self._say(f"the run's {what} cannot be stored: {error.strerror or error}")
+            else:
+                return
+            await trio.sleep(_AGAIN_S)
+
+    async def _refuse(self, problem: str) -> None:
+        if self._is_restoring:
+            raise DataError(problem)
+        self._say(problem)
+        await trio.sleep_forever()
+
+    def _told(self, activity: str) -> None:
+        if not self._is_restoring:
+            self._tell(activity)
+
+    def _say(self, problem: str) -> None:
+        if problem != self.problem:
+            log.warning("not training yet: %s", problem)
+        self.problem = problem
+
+    # --- serving ---
+
+    async def give(self) -> None:
+        """Serve the run's files until cancelled."""
+        await share_files(self._transfers, self.run, shards=self.shards is None)
+
+
+def _write_list(path: Path, files: Iterable[NamedFile]) -> None:
+    with replacing(path) as file:
+        write_all(file, list_of(files))

@@ -1,0 +1,1 @@
+"""Finds a run's members, fetches the run from them, and collects their names."""

@@ -1,0 +1,54 @@
+"""Publishes this node's display name and collects those of other peers, for the status.
+
+Names have their own DHT key, because earlier releases reject member records with unknown fields.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import trio
+
+from murmura.node.machine.machine import Machine
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.names import name_bytes, name_untrusted
+
+LOOK_FIRST_S: Final = 5.0
+LOOK_EVERY_S: Final = 120.0
+LIFETIME_S: Final = 600.0
+NAMES_MAX: Final = 1024
+
+
+class Names:
+    """Service that maintains the display names that peers have announced."""
+
+    name = "names"
+
+    def __init__(self, machine: Machine, run: RunID) -> None:
+        self._machine = machine
+        self._key = f"{run}/names"
+        self.known: dict[PeerID, str] = {}
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Publish and collect names until cancelled."""
+        machine = self._machine
+        task_status.started()
+        pause_s = LOOK_FIRST_S
+        if machine.config.name:
+            await machine.directory.announce(self._key, name_bytes(machine.config.name), LIFETIME_S)
+        while True:
+            records = await machine.directory.look_up(self._key)
+            found = {record.peer: name_untrusted(record.value) for record in records}
+            known = self.known | {peer: name for peer, name in found.items() if name}
+            self.known = dict(list(known.items())[-NAMES_MAX:])
+            await trio.sleep(pause_s * machine.rng.uniform(0.8, 1.2))
+            pause_s = min(LOOK_EVERY_S, 2 * pause_s)
+
+    async def drain(self, deadline_s: float) -> None:
+        """Leave the name published for a while, since peers may still refer to this node."""
+
+    def status(self) -> dict[str, Any]:
+        return {"known": len(self.known)}
+
+    def name_of(self, peer: PeerID) -> str:
+        return self.known.get(peer, peer.short)

@@ -1,0 +1,147 @@
+"""The side of a node that does not depend on its run."""
+
+from __future__ import annotations
+
+import random
+import secrets
+from dataclasses import dataclass, field
+from typing import Any, Final, Protocol
+
+import trio
+
+from murmura.node.errors import NodeError
+from murmura.node.host.clock import ClockSkew, WallClock
+from murmura.node.host.config import NodeConfig
+from murmura.node.host.lag import LagMeter
+from murmura.node.host.limits import MemoryLimit, Usage
+from murmura.node.host.paths import Paths
+from murmura.node.lifecycle.duplicate import DuplicateWatch
+from murmura.node.lifecycle.overtime import Overtime
+from murmura.node.lifecycle.pausing import PausingService
+from murmura.node.lifecycle.state import NodeLifecycle
+from murmura.node.machine.network import Network
+from murmura.node.p2pd.relay import Relay
+from murmura.node.security.banning import Banning
+from murmura.node.services import Computes, ServiceGroup
+from murmura.protocols.duplicate import Start
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.ports import Directory, Host, Signer
+from murmura.protocols.reach import Reach, Way
+from murmura.protocols.replies import Hello
+from murmura.swarm.calls import Caller, Guard, Rates
+from murmura.swarm.calls.pauses import CallPauses
+from murmura.swarm.hosting.progress import Activity, TaskProgress
+
+_LONG_TASK_S: Final = 2.0
+
+
+class ReportsStatus(Protocol):
+    """A component with its own section in the node's status."""
+
+    def status(self) -> dict[str, Any]: ...
+
+
+@dataclass(slots=True, kw_only=True)
+class Machine:
+    """One daemon's identity, network, limits and lifecycle."""
+
+    config: NodeConfig
+    paths: Paths
+    signer: Signer
+    rng: random.Random
+
+    network: Network
+    relay: Relay
+    """Relays connections between peers that cannot dial each other."""
+    guard: Guard
+    """Shared by all services, so that its limits apply to their total."""
+    rates: Rates
+    """The operator's bandwidth limits, shared by every Caller and Service."""
+    call_pauses: CallPauses = field(default_factory=CallPauses)
+    """Pauses calls to a peer while its connection is replaced. Shared by every Caller."""
+    banning: Banning
+    reach: Reach = field(default_factory=Reach)
+    """Whether others can dial this node."""
+    http: ReportsStatus | None = None
+    """Serves metrics, health checks and the status page, if enabled."""
+
+    lifecycle: NodeLifecycle
+    services: ServiceGroup
+    pausing: PausingService
+    overtime: Overtime = field(default_factory=Overtime)
+    duplicate: DuplicateWatch = field(default_factory=DuplicateWatch)
+    released: trio.Event = field(default_factory=trio.Event)
+    """Set when every service has drained."""
+    fatal: NodeError | None = None
+    """The error that stops this node, if it needs operator action."""
+
+    memory: MemoryLimit
+    descriptors_max: int
+    lag: LagMeter = field(default_factory=LagMeter)
+    usage: Usage | None = None
+    """The last measurement; the heartbeat takes it."""
+
+    clock: WallClock
+    skew: ClockSkew = field(default_factory=ClockSkew)
+    started_unix_s: float
+    """Wall clock time, as read at startup."""
+    started_s: float
+    """trio's clock, for durations."""
+    incarnation: int = field(default_factory=lambda: secrets.randbits(62))
+    """Distinguishes this process from others with the same identity."""
+
+    @property
+    def start(self) -> Start:
+        """This incarnation's start by the current wall clock, which may have synced after startup."""
+        return Start(self.started_unix_s + self.clock.set_by_s, self.incarnation)
+
+    @property
+    def peer_id(self) -> PeerID:
+        return self.signer.peer_id
+
+    @property
+    def host(self) -> Host:
+        return self.network.host
+
+    @property
+    def directory(self) -> Directory:
+        return self.network.directory
+
+    def new_caller(self, scope: RunID, key: bytes | None, limits: Limits | None = None) -> Caller:
+        """Return a caller for the services of a run or a phase, within this machine's limits."""
+        return Caller(
+            self.host,
+            hello=Hello(run=scope),
+            limits=limits,
+            run_key=key,
+            guard=self.guard,
+            rates=self.rates,
+            call_pauses=self.call_pauses,
+        )
+
+    def is_relayed(self, peer: PeerID) -> bool:
+        """Return whether a peer is reached only by relay, or, for our own ID, whether we are."""
+        relayed = self.network.relayed_peers()
+        if peer == self.peer_id:
+            return bool(relayed) and self.reach.way is Way.RELAYED
+        return peer in relayed
+
+    def refuses_work(self) -> str | None:
+        """Why this node rejects new work, or None. Services send it with "busy" or "draining"."""
+        if not self.lifecycle.takes_work:
+            return "this node is leaving"
+        return self.memory.reason
+
+    def stalled_seconds(self) -> float:
+        """Return the longest time that a running compute task has gone without progress."""
+        return max((each.stalled_seconds() for each in self._activities()), default=0.0)
+
+    def long_task(self) -> TaskProgress | None:
+        """Return the position of a step or evaluation that takes long enough to be worth showing."""
+        tasks = (each.progress for each in self._activities())
+        return next((task for task in tasks if task and task.seconds >= _LONG_TASK_S), None)
+
+    def _activities(self) -> list[Activity]:
+        services = (member.service for member in self.services.members)
+        return [each for s in services if isinstance(s, Computes) for each in s.activities()]

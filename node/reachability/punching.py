@@ -1,0 +1,173 @@
+"""Hole punching: a common peer makes two unreachable members dial each other simultaneously."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+import trio
+
+from murmura.node.machine.machine import Machine
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import PeerUnreachableError
+from murmura.protocols.punching import (
+    INTRODUCE_SERVICE,
+    INTRODUCERS,
+    PUNCH_SERVICE,
+    IntroduceReply,
+    IntroduceRequest,
+    PunchReply,
+    PunchRequest,
+    Retries,
+    addresses_at,
+    begins,
+    introduce_reply_untrusted,
+    introduce_request_untrusted,
+    ports_of,
+    punch_reply_untrusted,
+    punch_request_untrusted,
+)
+from murmura.protocols.relaying import relays_between
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, CallError, Incoming, Refusal
+
+ASK_S: Final = 2.0
+"""Time for the common peer to contact the other end and respond: two round trips."""
+QUIET_S: Final = 2.0
+"""Time for in-flight calls to a relayed peer to finish before its connection is replaced."""
+LOOK_S: Final = 2.0
+"""Interval between checks for relayed peers. Even a dialable one is lost if its relay dies."""
+AT_ONCE: Final = 8
+"""Limit on concurrent dial requests from peers."""
+
+
+class Punching:
+    """Service that upgrades relayed connections and serves both kinds of hole-punching request."""
+
+    name = "punching"
+
+    def __init__(self, machine: Machine, caller: Caller) -> None:
+        self._machine = machine
+        self._caller = caller
+        self._nursery: trio.Nursery | None = None
+        self._dialling = 0
+        self._attempts = 0
+        self._punched = 0
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Serve requests and periodically retry relayed peers until cancelled."""
+        self._machine.network.introduce_by(self.introduce)
+        retries = Retries()
+        try:
+            async with trio.open_nursery() as self._nursery:
+                task_status.started()
+                while True:
+                    await trio.sleep(LOOK_S)
+                    relayed = self._machine.network.relayed_peers()
+                    for peer in retries.due(trio.current_time(), relayed):
+                        if begins(self._machine.peer_id, peer):
+                            await self.try_again(peer)
+        finally:
+            self._nursery = None
+
+    async def drain(self, deadline_s: float) -> None:
+        """Nothing to drain."""
+
+    def status(self) -> dict[str, Any]:
+        return {"attempts": self._attempts, "punched": self._punched}
+
+    async def introduce(self, peer: PeerID, *, again: bool = False) -> Sequence[str]:
+        """Have a peer dial us. Return its addresses to dial, or none if no common peer reaches it."""
+        common = iter(
+            relays_between(self._machine.peer_id, peer, await self._machine.network.direct_peers())
+        )
+        request = IntroduceRequest(
+            peer=peer, ports=ports_of(self._machine.host.addresses()), again=again
+        )
+        found: tuple[str, ...] = ()
+
+        async def ask() -> None:
+            nonlocal found
+            for introducer in common:
+                try:
+                    answer = await self._caller.call(
+                        introducer, INTRODUCE_SERVICE, encode(request), deadline_s=deadline_s
+                    )
+                    found = introduce_reply_untrusted(answer.message).addresses
+                    nursery.cancel_scope.cancel()
+                except CALL_FAILURES as error:
+                    if isinstance(error, CallError) and error.code == "not-here":
+                        continue  # it has no direct connection to the peer
+                return
+
+        deadline_s = ASK_S + (QUIET_S if again else 0.0)
+        async with trio.open_nursery() as nursery:
+            # If the peer pauses its calls for this, ask only one: a second request would miss the pause.
+            for _ in range(1 if again else INTRODUCERS):
+                nursery.start_soon(ask)
+        return found
+
+    async def try_again(self, peer: PeerID) -> None:
+        """Replace a relayed connection with a direct one between calls, or fall back to the relay."""
+        async with self._machine.call_pauses.pause(peer, QUIET_S) as quiet:
+            if quiet and (addresses := await self.introduce(peer, again=True)):
+                await self._punch(peer, addresses, relays=True)
+
+    async def answer_introduce(self, incoming: Incoming) -> Answer:
+        """As the common peer, send each end the other's observed addresses."""
+        request = introduce_request_untrusted(incoming.message)
+        direct = await self._machine.network.direct_peers()
+        asker = direct.get(incoming.peer)
+        wanted = direct.get(request.peer)
+        if asker is None or wanted is None or not self._machine.guard.has_accepted(request.peer):
+            raise Refusal("not-here", "this node is not connected to both")
+        punch = PunchRequest(
+            peer=incoming.peer, addresses=addresses_at(asker, request.ports), again=request.again
+        )
+        try:
+            answer = await self._caller.call(
+                request.peer,
+                PUNCH_SERVICE,
+                encode(punch),
+                deadline_s=ASK_S + (QUIET_S if request.again else 0.0),
+            )
+            ports = punch_reply_untrusted(answer.message).ports
+        except CALL_FAILURES as error:
+            raise Refusal("busy", "the other peer declined") from error
+        return Answer(encode(IntroduceReply(addresses=addresses_at(wanted, ports))))
+
+    async def answer_punch(self, incoming: Incoming) -> Answer:
+        """As the other end, dial the requesting peer once our calls to it have finished."""
+        request = punch_request_untrusted(incoming.message)
+        if request.peer in (self._machine.peer_id, incoming.peer):
+            raise Refusal("bad-request", "there is no peer to dial")
+        if self._nursery is None or self._dialling >= AT_ONCE:
+            raise Refusal("busy", "this node is busy dialling other peers", 5.0)
+        if not await self._nursery.start(self._dial_back, request):
+            raise Refusal("busy", "a call is in progress", 5.0)
+        return Answer(encode(PunchReply(ports=ports_of(self._machine.host.addresses()))))
+
+    async def _dial_back(
+        self,
+        request: PunchRequest,
+        *,
+        task_status: trio.TaskStatus[bool] = trio.TASK_STATUS_IGNORED,
+    ) -> None:
+        self._dialling += 1
+        try:
+            if not request.again:
+                task_status.started(True)
+                await self._punch(request.peer, request.addresses, relays=False)
+                return
+            async with self._machine.call_pauses.pause(request.peer, QUIET_S) as quiet:
+                task_status.started(quiet)
+                if quiet:
+                    await self._punch(request.peer, request.addresses, relays=False)
+        finally:
+            self._dialling -= 1
+
+    async def _punch(self, peer: PeerID, addresses: Sequence[str], *, relays: bool) -> None:
+        self._attempts += 1
+        with suppress(PeerUnreachableError):
+            self._punched += await self._machine.network.punch(peer, addresses, relays=relays)

@@ -1,0 +1,1 @@
+"""Runs a mode on this node, or what replaces it on a helper and during a pause."""

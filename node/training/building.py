@@ -1,0 +1,71 @@
+"""Builds the services that train a run, once it is known."""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+from collections.abc import Iterable
+
+from murmura.node.errors import NodeError
+from murmura.node.modes import build_mode
+from murmura.node.participation.participation import Participation
+from murmura.node.run.file_places import remember_model_folder
+from murmura.node.run.forecast import fitting_stages
+from murmura.node.run.own_files import with_own_files
+from murmura.node.run.start import start_lines
+from murmura.node.security.evidence import EvidenceService
+from murmura.node.services import Service
+from murmura.node.training.context import context_of
+from murmura.node.training.helping import Helper
+from murmura.node.training.service import TrainingService, files_of
+from murmura.protocols.run import ScriptExpertsSpec
+from murmura.swarm.mode import Judging, RemembersJudges
+
+log = logging.getLogger(__name__)
+
+
+def build_services(participation: Participation) -> Iterable[Service]:
+    """Return the services that train the node's run. Loads torch: call it in a thread. Raises NodeError."""
+    machine = participation.machine
+    if not (machine.config.host or machine.config.train):
+        return (Helper(machine, participation.membership, participation.caller),)
+    if isinstance(participation.run.model, ScriptExpertsSpec):
+        raise NodeError(
+            f"the experts of the run {participation.run.name} live in scripts, and a daemon has no code for them",
+            "a script takes part with murmura.join(invite), see `murmura help tutorial-moe`",
+        )
+    folder = participation.membership.folder
+    run = participation.local_run()
+    remember_model_folder(run, folder)
+    run = with_own_files(run, machine.config, folder)
+    for line in start_lines(run, folder.parent):
+        log.info("start: %s", line)
+    files = files_of(participation, run.mode)
+    context = dataclasses.replace(
+        context_of(participation, run),
+        fitting_stages=fitting_stages(run, machine.config),
+        fetch_weights=files.fetch_stage,
+        ended=files.end.wait,
+        feed=files.shards.feed if files.shards else None,
+    )
+    if not run.security.verify:
+        return (TrainingService(participation, build_mode(context), files),)
+    evidence = participation.evidence or evidence_of(participation)
+    mode = build_mode(dataclasses.replace(context, proven=evidence.found))
+    assert isinstance(mode, Judging)  # no other run is verified
+    evidence.judges = mode.judges
+    if isinstance(mode, RemembersJudges):
+        evidence.is_judge = mode.is_judge
+    training = TrainingService(participation, mode, files)
+    return (training,) if evidence is participation.evidence else (training, evidence)
+
+
+def evidence_of(participation: Participation) -> EvidenceService:
+    """Evidence holds within one phase: after a rewind, honest peers sign the same versions again."""
+    machine = participation.machine
+    phase = participation.run.phase_id
+    key = participation.membership.run_key
+    caller = participation.phase_caller()
+    return EvidenceService(
+        machine.host, caller, phase, key, machine.rates, machine.banning, owns_caller=True
+    )

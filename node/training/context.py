@@ -1,0 +1,80 @@
+"""Builds the context that a mode receives, which is all that it sees of the node."""
+
+from __future__ import annotations
+
+import dataclasses
+
+from murmura.node.host.identity import verify_signature
+from murmura.node.participation.participation import Participation
+from murmura.node.run.file import options_of, refused_pattern
+from murmura.node.run.file_places import TEXT
+from murmura.node.training.helping import is_to_begin
+from murmura.node.training.phase_start import begins_phase
+from murmura.protocols.invite import check_address
+from murmura.protocols.run import RunSpec
+from murmura.swarm.mode import RunContext
+from murmura.swarm.mode_info import NodeOptions
+
+
+def context_of(participation: Participation, run: RunSpec | None = None) -> RunContext:
+    """Return the context that a mode receives. `run` includes this machine's local details."""
+    machine = participation.machine
+    return RunContext(
+        run=run or participation.run,
+        signer=machine.signer,
+        verify=verify_signature,
+        host=machine.host,
+        directory=machine.directory,
+        guard=machine.guard,
+        rates=machine.rates,
+        run_key=participation.membership.run_key,
+        options=_options(participation),
+        founding=lambda: _founding(participation),
+        has_begun=lambda: participation.begun is not None and participation.begun.without_us(),
+        folder=participation.membership.folder,
+        lifecycle=machine.lifecycle,
+        refuses_work=machine.refuses_work,
+        rng=machine.rng,
+        checkpoints=participation.checkpoints,
+        unix_s=machine.network.unix_s,
+        is_relayed=machine.is_relayed,
+        members_known=len(
+            set(map(check_address, participation.membership.remembered)) - {machine.peer_id}
+        ),
+        contributions=participation.ledger,
+        name=machine.config.name,
+        excludes=lambda peer: (
+            machine.banning.is_banned(peer) or participation.allowlist.refuses(peer)
+        ),
+        is_expelled=lambda peer: peer in participation.allowlist.access.banned,
+        files=participation.transfers.given,
+    )
+
+
+def _options(participation: Participation) -> NodeOptions:
+    """Return the operator's options. A disallowed data path is replaced with the download path."""
+    wanted = dataclasses.replace(
+        options_of(participation.machine.config), new_epoch=participation.new_epoch
+    )
+    if refused_pattern(participation.run, wanted) is None:
+        return wanted
+    return dataclasses.replace(wanted, data=str(participation.membership.folder / TEXT))
+
+
+async def _founding(participation: Participation) -> bool:
+    is_chosen = await _is_chosen_to_begin(participation)
+    if participation.begun is None:
+        return is_chosen
+    if await participation.machine.host.peers():
+        await participation.begun.look()
+    return is_chosen and participation.begun.begin_here()
+
+
+async def _is_chosen_to_begin(participation: Participation) -> bool:
+    machine = participation.machine
+    if participation.run.phase_id != participation.run.run_id:
+        return await begins_phase(machine, participation.membership, participation.checkpoints)
+    await participation.joining.founding_known.wait()
+    return participation.membership.first or (
+        machine.config.host and await is_to_begin(machine.host, participation.caller)
+    )

@@ -1,0 +1,399 @@
+"""Training as a node service: runs a mode under the supervisor.
+
+This module is mode-agnostic and torch-free. `node.modes` loads the mode and torch in a thread.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from murmura.node.errors import NodeError
+from murmura.node.export.options import (
+    NEWEST_IS_BEST,
+    best_model_advice,
+    check_options,
+    no_best_model,
+)
+from murmura.node.files.run_end import RunEnd
+from murmura.node.files.run_files import RunFiles
+from murmura.node.history.model_card import write_credits
+from murmura.node.host.heap import trim_above
+from murmura.node.host.logs import NO_DISPLAY
+from murmura.node.participation.participation import Participation
+from murmura.node.run.file import check_node_options, options_of, refused_pattern
+from murmura.node.run.file_places import (
+    text_from_members,
+)
+from murmura.node.run.forecast import (
+    check_fits,
+    forecasts,
+    heap_target_bytes,
+    room_for_activations,
+)
+from murmura.node.services import Generating
+from murmura.node.training.mode_duty import DutyService
+from murmura.protocols.divergence import HALTED
+from murmura.protocols.run import (
+    HuggingFaceSpec,
+    OwnDataSpec,
+    RunSpec,
+    ScriptDataSpec,
+    TextSpec,
+)
+from murmura.protocols.run.judging import loss_limits, result_problem
+from murmura.protocols.validation import best_model_warnings
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.progress import Activity
+from murmura.swarm.huggingface.folder import is_gguf
+from murmura.swarm.mode import (
+    ExportRefusedError,
+    Mode,
+    Progress,
+    Publishing,
+    StageMissingError,
+    StoresResults,
+)
+from murmura.swarm.mode_info import merge_of
+from murmura.swarm.state.checkpoint import CheckpointRefusedError
+
+if TYPE_CHECKING:
+    from murmura.swarm.resources import Resources
+    from murmura.swarm.staged_inference.client import GenerationClient
+
+log = logging.getLogger(__name__)
+
+_MONITOR_S: Final = 1.0
+_LAST_CHECKPOINT_S: Final = 4.0
+"""The most drain time reserved for the last checkpoint. A slower one gets overtime."""
+_STEP_SHARE: Final = 0.25
+"""A step that takes more than this share of a drain's time is interrupted."""
+
+
+def files_of(participation: Participation, service: str) -> RunFiles:
+    run = participation.local_run()
+    end = RunEnd(participation.transfers, participation.checkpoints, run)
+    return RunFiles(
+        participation.transfers,
+        run,
+        end,
+        told=partial(participation.machine.lifecycle.needs_state, service),
+    )
+
+
+class TrainingService:
+    """Runs a mode on this node."""
+
+    def __init__(
+        self, participation: Participation, mode: Mode, files: RunFiles | None = None
+    ) -> None:
+        self._participation = participation
+        self._machine = participation.machine
+        self._mode = mode
+        self._resources: Resources | None = None
+        self.name = mode.name
+        self._refused = ""
+        """Why the run's data is not read; the node then waits for the final model."""
+        self._files = files or files_of(participation, mode.name)
+        self._forecasts = forecasts(participation.run)
+        self._endpoints = participation.phase_endpoints(mode.limits)
+        self._running = trio.CancelScope()
+        self._has_drained = False
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        if self._machine.lifecycle.takes_work:
+            with trio.CancelScope() as self._running:
+                await self._run_mode(task_status)
+        await trio.sleep_forever()
+
+    def end(self) -> None:
+        """Cancel the mode of a node that has drained."""
+        self._running.cancel()
+
+    async def _run_mode(self, task_status: trio.TaskStatus[None]) -> None:
+        # Loads torch: this module is imported before READY.
+        machine = self._machine
+        participation = self._participation
+        from murmura.swarm.resources import open_resources
+
+        mode = self._mode
+        # A joining peer only now learns what the run offers, and must not deviate from its options.
+        node_options = options_of(machine.config)
+        check_node_options(participation.run, node_options)
+        check_fits(participation.run, machine.config)
+        if (
+            text_from_members(participation.run, node_options, participation.membership.folder)
+            is None
+        ):
+            self._refused = refused_pattern(participation.run, node_options) or ""
+        if self._refused:
+            log.error("not training: %s", self._refused)
+            machine.lifecycle.needs_state(
+                self.name, "waiting for permission to read the run's text"
+            )
+            task_status.started()
+            task_status = trio.TASK_STATUS_IGNORED
+            if not isinstance(participation.run.data, TextSpec | OwnDataSpec):
+                await trio.sleep_forever()  # a classifier's shape depends on its data
+            await self._files.end.wait()
+            self._refused = ""
+        machine.lifecycle.needs_state(self.name, "starting to train")
+        async with (
+            open_resources(
+                machine.host,
+                participation.run.phase_id,
+                run_key=participation.membership.run_key,
+                guard=machine.guard,
+                rates=machine.rates,
+                call_pauses=machine.call_pauses,
+                limits=mode.limits,
+                threads=machine.config.threads_per_device,
+                nice=machine.config.nice,
+                batch_max=mode.batch_max,
+                device=machine.config.device,
+                spare_bytes=room_for_activations(participation.run, machine.config),
+                speedups=machine.config.speedups,
+            ) as resources,
+            trio.open_nursery() as nursery,
+        ):
+            self._resources = resources
+            if (target := heap_target_bytes(participation.run, machine.config)) is not None:
+                nursery.start_soon(trim_above, target)
+            try:
+                await self._files.fetch(resources.codec)
+                nursery.start_soon(self._files.give)
+                nursery.start_soon(self._files.restore, resources.codec)
+                if self._files.shards:
+                    nursery.start_soon(self._files.shards.run)
+                await trio.to_thread.run_sync(participation.checkpoints.best.restore)
+                limits = loss_limits(participation.run, participation.checkpoints.best.history)
+                participation.checkpoints.best.is_collapsed = limits.is_collapsed
+                if duty := machine.services.find(DutyService):
+                    self._endpoints = duty.endpoints
+                    await duty.relieve()
+                await nursery.start(mode.run, resources)
+                nursery.start_soon(self._monitor)
+                nursery.start_soon(
+                    participation.checkpoints.keep_retrying, mode.parts, resources.compute
+                )
+                await self._endpoints.open(mode.wire())
+                task_status.started()
+                await trio.sleep_forever()
+            finally:
+                self._resources = None
+                self._endpoints.close()
+
+    async def _monitor(self) -> None:
+        """Store divergence for later exports, and log the warnings when the run finishes."""
+        was_finished = False
+        while True:
+            await trio.sleep(_MONITOR_S)
+            progress = self.progress()
+            if self._record_divergence(progress):
+                await self._participation.checkpoints.save_best()
+            if progress.finished and not was_finished:
+                for warning in progress.warnings:
+                    log.warning("%s", warning, extra=NO_DISPLAY)  # `terminal.end_lines` has it
+            was_finished = bool(progress.finished)
+
+    def unstored(self) -> list[str]:
+        """After a drain, name the mode's state that is written once the disk has room."""
+        if self._resources is None:
+            return []
+        checkpoints = self._participation.checkpoints
+        if checkpoints.lost.keys() & checkpoints.unwritten.keys():
+            return ["its model"]
+        return list(self._mode.unsaved()) if isinstance(self._mode, StoresResults) else []
+
+    def _record_divergence(self, progress: Progress) -> bool:
+        """Return whether anything changed. A run has recovered once it passes the failed step."""
+        store = self._participation.checkpoints.best
+        step = progress.step or 0
+        before = store.history.diverged_at
+        if progress.diverged:
+            is_at_end = (
+                step + 1 >= self._participation.run.training.steps
+            )  # a restart then stays halted
+            if before is None or (is_at_end and progress.waiting_for == HALTED):
+                store.set_diverged(step)
+        elif progress.in_run and before is not None and (step > before or progress.finished):
+            store.set_diverged(None)
+        return store.history.diverged_at != before
+
+    async def drain(self, deadline_s: float) -> None:
+        """Let the mode hand over, then checkpoint what remains; replicated state matters less."""
+        self._participation.checkpoints.leave_with(self._mode.parts())
+        if self._resources is not None:
+            self._resources.interrupt(_STEP_SHARE * deadline_s)
+        try:
+            if not self._has_drained:
+                self._has_drained = True
+                await self._mode.drain(deadline_s - min(_LAST_CHECKPOINT_S, deadline_s / 4))
+        finally:  # a failed handover must not prevent the checkpoint
+            if self._resources is not None:
+                self._record_divergence(self.progress())
+                self._resources.interrupt()
+                parts = self._mode.parts()
+                compute = self._resources.compute
+                await self._machine.overtime.cover(
+                    partial(self._participation.checkpoints.save_last, parts, compute)
+                )
+            if isinstance(self._mode, StoresResults):
+                self._participation.checkpoints.lost.update(self._mode.unsaved())
+
+    def progress(self) -> Progress:
+        """Return the training progress in O(1)."""
+        if problem := self._refused or self._files.problem:
+            return Progress(finished=False, problems=(problem,))
+        progress = self._mode.progress()
+        if self._files.shards:
+            progress = self._files.shards.annotate(progress)
+        history = self._participation.checkpoints.best.history
+        run = self._participation.run
+        # In gossip, averaging with a distant model raises the loss for a while.
+        if run.shares_steps and (
+            jump := history.jump_problem(has_owner=bool(run.security.owner_key))
+        ):
+            progress = dataclasses.replace(progress, problems=(*progress.problems, jump))
+        if warnings := history.warnings:
+            progress = dataclasses.replace(progress, warnings=(*progress.warnings, *warnings))
+        if progress.finished is None:
+            at_end = progress.steps is not None and progress.step == progress.steps
+            progress = dataclasses.replace(progress, finished=at_end)
+        return self._judge_result(progress)
+
+    def _judge_result(self, progress: Progress) -> Progress:
+        """A diverged run is not finished, except for a script, whose loop would never end."""
+        history = self._participation.checkpoints.best.history
+        run = self._participation.run
+        if not progress.finished or isinstance(run.data, ScriptDataSpec):
+            return progress
+        problems = progress.problems
+        if not progress.diverged:
+            if not (problem := result_problem(run, history, progress.held_out_loss)):
+                return progress
+            problems = (problem, *problems)
+        return dataclasses.replace(
+            progress, finished=False, diverged=True, waiting_for=HALTED, problems=problems
+        )
+
+    @property
+    def task_seconds(self) -> float:
+        return self._resources.task_seconds if self._resources is not None else 0.0
+
+    def generation(self) -> GenerationClient | None:
+        return self._mode.generation() if isinstance(self._mode, Generating) else None
+
+    def publishing(self) -> Publishing | None:
+        return self._mode if isinstance(self._mode, Publishing) else None
+
+    def activities(self) -> list[Activity]:
+        threads = self._resources.threads if self._resources is not None else ()
+        return [thread.activity for thread in threads]
+
+    def status(self) -> dict[str, Any]:
+        """Return the mode's status section: the common fields, then its own."""
+        progress = dataclasses.asdict(self.progress())
+        return (
+            progress
+            | {"problems": list(progress["problems"]), "warnings": list(progress["warnings"])}
+            | self._validation_status()
+            | {"forecast": [dataclasses.asdict(part) for part in self._forecasts]}
+            | ({"shards": self._files.shards.feed.detail()} if self._files.shards else {})
+            | self._mode.detail()
+        )
+
+    def _validation_status(self) -> dict[str, Any]:
+        participation = self._participation
+        history = participation.checkpoints.best.history
+        initial = history.initial_loss(participation.run.first_step)
+        recorded = participation.timeline.validation
+        if participation.run.amendment and recorded and recorded[0].step == 0:
+            initial = recorded[0].loss
+        return {
+            "initial_held_out_loss": initial,
+            "best_held_out_loss": history.best.loss if history.best else None,
+            "best_step": history.best.step if history.best else None,
+        }
+
+    async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
+        """Write the model. Raises NodeError."""
+        participation = self._participation
+        check_options(self.name, options)
+        notes = []
+        if options.get("best") and participation.run.teaches_facts:
+            options = {**options, "best": False}
+            notes = [NEWEST_IS_BEST]
+        checkpoints = participation.checkpoints
+        best = options.get("best")
+        if best and not (checkpoints.enabled and checkpoints.best.history.best):
+            raise no_best_model()
+        progress = self.progress()
+        warnings = (
+            [] if progress.finished else ["the run has not finished: this is not the final model"]
+        )
+        run = self._files.run
+        model = run.model
+        lacks_base = self._files.is_partial and isinstance(model, HuggingFaceSpec) and model.lora
+        try:
+            if is_gguf(path):  # refuse before minutes of downloading
+                await trio.to_thread.run_sync(_check_gguf, path, run)
+            if lacks_base and (options.get("merged") or is_gguf(path)):
+                await self._files.fetch_all_weights()
+            elif lacks_base:
+                warnings.append(
+                    "this node has only its stage of the base model: load the adapters on a complete"
+                    " copy, or use `murmura export --merged`"
+                )
+            facts = await self._mode.export(path, options)
+            is_scored = not (best or options.get("consensus") or merge_of(options) == "original")
+            warnings += await trio.to_thread.run_sync(
+                write_credits,
+                path,
+                run,
+                facts.get("step", progress.step or 0),
+                participation.ledger.entries(),
+                progress.answers if is_scored else None,
+            )
+            if best:
+                warnings += best_model_warnings(facts["step"], participation.run.first_step)
+            else:
+                warnings += progress.warnings
+                if progress.diverged and checkpoints.enabled:
+                    warnings += best_model_advice(run, checkpoints.best.history.best)
+            return facts | {"warnings": [*notes, *warnings, *progress.problems]}
+        except StageMissingError as error:
+            raise NodeError(
+                str(error),
+                "try again in a moment; if a member has left, restart it, or stop this node and add"
+                " a copy of that member's state directory with `murmura export PATH --also DIR`",
+            ) from error
+        except ExportRefusedError as error:
+            raise NodeError(
+                str(error),
+                "try again in a moment; `murmura checkpoints export PATH` writes a stored model",
+            ) from error
+        except CheckpointRefusedError as error:
+            raise NodeError(
+                f"the checkpoint cannot be read: {error}",
+                "`murmura checkpoints export --best PATH` writes the best intact one",
+            ) from error
+        except DataError as error:
+            raise NodeError(str(error)) from error
+        except OSError as error:
+            # Use strerror, since the full message names an internal temporary file.
+            raise NodeError(
+                f"cannot write {path}: {error.strerror}", "name a path that this node may write"
+            ) from error
+
+
+def _check_gguf(path: Path, run: RunSpec) -> None:
+    from murmura.swarm.export.gguf.writing import check_gguf  # loads torch
+
+    check_gguf(path, run)
