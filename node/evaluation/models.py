@@ -7,6 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TypeAlias
 
+from murmura.swarm.model_files.folder import ABOUT, has_weights, read_json
+
 from murmura.node.amendments.stored_run import stored_run
 from murmura.node.evaluation.rows import Tokenizing
 from murmura.node.host.paths import Paths
@@ -21,7 +23,6 @@ from murmura.swarm.data.corpus.survey import DEFAULT_LIMITS
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.single_file import read_export
 from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG
-from murmura.swarm.huggingface.folder import ABOUT, has_weights, read_json
 from murmura.swarm.huggingface.stopping import answer_ends
 from murmura.swarm.huggingface.text_model import TokenTextModel
 from murmura.swarm.huggingface.tokenizer import load_tokenizer, plain_template_for

@@ -8,6 +8,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from murmura.swarm.model_files.folder import has_weights
+
 from murmura.node.errors import NodeError
 from murmura.node.history.contributions import unit_of
 from murmura.node.host.files import write_atomically
@@ -18,7 +20,6 @@ from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.folder import has_weights
 from murmura.swarm.huggingface.hub import base_name_of
 
 _BEGIN: Final = b"<!-- murmura:begin (each export replaces this section) -->"

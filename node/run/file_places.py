@@ -8,9 +8,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from murmura.swarm.model_files.folder import folder_of
+
 from murmura.node.run.file import refused_pattern
 from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec
-from murmura.swarm.huggingface.folder import folder_of
 from murmura.swarm.mode_info import NodeOptions
 
 log = logging.getLogger(__name__)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import cast
 
 import torch
+from murmura.swarm.model_files.folder import ABOUT, is_library
 from torch import Tensor
 
 from murmura.node.errors import ConfigError, NodeError, NotRunningError, file_error
@@ -27,7 +28,6 @@ from murmura.swarm.expert_library.library import Library
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.huggingface.chat import format_of, has_template
-from murmura.swarm.huggingface.folder import ABOUT, is_library
 from murmura.swarm.huggingface.language_model import language_model, template_renderer
 from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.inference.byte_model import byte_model

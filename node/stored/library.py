@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import torch
+from murmura.swarm.model_files.folder import is_gguf
 
 from murmura.node.errors import NodeError, file_error
 from murmura.node.export.checkpoints import write_model
@@ -24,7 +25,6 @@ from murmura.swarm.expert_library.library import Library
 from murmura.swarm.expert_library.merging import merge_helpful, merge_nearest
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.hosting.errors import DeviceError
-from murmura.swarm.huggingface.folder import is_gguf
 from murmura.swarm.inference.model import RequestError
 from murmura.swarm.learner.personal import open_validation_task
 from murmura.swarm.learner.task import TextTask

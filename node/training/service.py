@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
+from murmura.swarm.model_files.folder import is_gguf
 
 from murmura.node.errors import NodeError
 from murmura.node.export.options import (
@@ -51,7 +52,6 @@ from murmura.protocols.run.judging import loss_limits, result_problem
 from murmura.protocols.validation import best_model_warnings
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.progress import Activity
-from murmura.swarm.huggingface.folder import is_gguf
 from murmura.swarm.mode import (
     ExportRefusedError,
     Mode,

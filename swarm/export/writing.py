@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from murmura.swarm.model_files.folder import is_gguf
 from torch import Tensor
 
 from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.single_file import describe, write_tensors
 from murmura.swarm.export.stored_model import StoredModel
-from murmura.swarm.huggingface.folder import is_gguf
 from murmura.swarm.mode_info import EXPORT_DTYPES, ExportOptions, Merge
 from murmura.swarm.state.start import PARAMETERS_SUFFIX
 

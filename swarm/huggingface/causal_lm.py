@@ -7,6 +7,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import torch
+from murmura.swarm.model_files.config import config_error, open_composite, open_config
+from murmura.swarm.model_files.folder import weight_files
 from safetensors import SafetensorError
 from safetensors.torch import load_file
 from torch import Tensor, nn
@@ -14,10 +16,8 @@ from torch import Tensor, nn
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface.composite import TYPES, composite_name
-from murmura.swarm.huggingface.config import config_error, open_composite, open_config
 from murmura.swarm.huggingface.drawn import redraw
 from murmura.swarm.huggingface.extra import quietly
-from murmura.swarm.huggingface.folder import weight_files
 from murmura.swarm.huggingface.frozen import FrozenWeight
 from murmura.swarm.huggingface.fused import fuse_adapters
 from murmura.swarm.huggingface.limits import check_buffers, limited_modules

@@ -6,10 +6,11 @@ import json
 from pathlib import Path
 from typing import Final
 
+from murmura.swarm.model_files.folder import read_json
+
 from murmura.protocols.run import ChatsSpec, DataSpec, ExamplesSpec, OwnDataSpec, TurnsSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.schema import encode
-from murmura.swarm.huggingface.folder import read_json
 
 TEMPLATE: Final = "chat_template.jinja"
 _BODY: Final = """\

@@ -8,11 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from murmura.protocols.run import HuggingFaceSpec
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.hub_errors import explained
-from murmura.swarm.huggingface.extra import needs_extra
-from murmura.swarm.huggingface.folder import (
+from murmura.swarm.model_files.folder import (
     CONFIG,
     FILES,
     GGUF_SUFFIX,
@@ -20,6 +16,11 @@ from murmura.swarm.huggingface.folder import (
     TOKENIZER_EXTRAS,
     check_files,
 )
+
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.hub_errors import explained
+from murmura.swarm.huggingface.extra import needs_extra
 
 _NAME: Final = re.compile(r"\w[\w.-]*/\w[\w.-]*", re.ASCII)
 _RUN_FILES: Final = (*FILES, *TOKENIZER_EXTRAS, *PROCESSOR_CONFIGS, "model*.safetensors")

@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Any, Final
 
 import torch
+from murmura.swarm.model_files.config import open_config
+from murmura.swarm.model_files.folder import GENERATION_CONFIG, end_of_text, read_json
 from torch import Tensor
 
 from murmura.protocols.run import TurnsSpec
@@ -19,8 +21,6 @@ from murmura.swarm.data.chat.template import Template
 from murmura.swarm.data.examples.example import Message
 from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface.codec import TokenCodec
-from murmura.swarm.huggingface.config import open_config
-from murmura.swarm.huggingface.folder import GENERATION_CONFIG, end_of_text, read_json
 from murmura.swarm.huggingface.stopping import stop_tokens
 from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.huggingface.tokens import open_tokenizer

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from murmura.swarm.model_files.folder import has_weights
+
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import add_adapters
@@ -16,7 +18,6 @@ from murmura.swarm.huggingface.causal_lm import (
     count_parameters,
 )
 from murmura.swarm.huggingface.cutting import build_cut
-from murmura.swarm.huggingface.folder import has_weights
 from murmura.swarm.huggingface.targets import add_stage_adapters
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.models.footprint import Activations

@@ -9,13 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from murmura.protocols.run import TurnsSpec
-from murmura.protocols.run.chat import ChatFormat
-from murmura.protocols.schema import SchemaError, decode
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, add_adapters, load_adapters, merged
-from murmura.swarm.huggingface.codec import TokenCodec
-from murmura.swarm.huggingface.folder import (
+from murmura.swarm.model_files.folder import (
     ABOUT,
     end_of_text,
     end_tokens,
@@ -24,6 +18,13 @@ from murmura.swarm.huggingface.folder import (
     is_library,
     read_json,
 )
+
+from murmura.protocols.run import TurnsSpec
+from murmura.protocols.run.chat import ChatFormat
+from murmura.protocols.schema import SchemaError, decode
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, add_adapters, load_adapters, merged
+from murmura.swarm.huggingface.codec import TokenCodec
 from murmura.swarm.huggingface.language_model import (
     CachedSession,
     context_of,

@@ -11,13 +11,14 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final
 
+from murmura.swarm.model_files.config import read_config
+from murmura.swarm.model_files.folder import CONFIG, TOKENIZER, read_json
+
 from murmura.swarm.data.chat.plain import plain_template
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.allowlist import allowed_tokenizer_config
 from murmura.swarm.huggingface.chat import TEMPLATE, has_template
-from murmura.swarm.huggingface.config import read_config
 from murmura.swarm.huggingface.extra import quietly
-from murmura.swarm.huggingface.folder import CONFIG, TOKENIZER, read_json
 from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.huggingface.tokenizer_limits import check_tokenizer
 

@@ -18,13 +18,14 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple, TypeAlias, cast
 
+from murmura.swarm.model_files.folder import TOKENIZER, end_of_text
+
 from murmura.protocols.run import ChatsSpec, TextSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.chats import ANSWER, ANSWER_END
 from murmura.swarm.data.legacy.text import read_run_text
 from murmura.swarm.data.sequences import END_OF_FILE
 from murmura.swarm.huggingface.extra import needs_extra
-from murmura.swarm.huggingface.folder import TOKENIZER, end_of_text
 from murmura.swarm.huggingface.tokenizer_limits import check_tokenizer
 from murmura.swarm.huggingface.tokenizer_process import TokenizerProcess
 from murmura.swarm.state.files import replacing, write_all

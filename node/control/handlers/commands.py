@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgpack
 import trio
+from murmura.swarm.model_files.folder import is_gguf
 
 from murmura.node.amendments.spreading.service import Amendments
 from murmura.node.control.handlers.generating import generation_commands
@@ -26,7 +27,6 @@ from murmura.protocols.bans import BAN_S
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.schema import encode
-from murmura.swarm.huggingface.folder import is_gguf
 from murmura.swarm.mode import NotReadyError
 
 PROTOCOL_VERSION: Final = 1

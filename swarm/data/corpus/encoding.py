@@ -7,13 +7,14 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
+from murmura.swarm.model_files.folder import end_of_text
+
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.data.chat.render import Rendered, render
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Example, Passage
 from murmura.swarm.data.sequences import END_OF_FILE
-from murmura.swarm.huggingface.folder import end_of_text
 from murmura.swarm.huggingface.tokenizer import start_tokens
 from murmura.swarm.huggingface.tokenizer_process import TokenizerProcess
 

@@ -8,6 +8,8 @@ from pathlib import Path
 from typing import Any, Final
 
 import torch
+from murmura.swarm.model_files.config import open_config
+from murmura.swarm.model_files.folder import end_tokens, folder_of
 from torch import Tensor
 
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
@@ -20,8 +22,6 @@ from murmura.swarm.export.huggingface.precision import converted
 from murmura.swarm.export.huggingface.saving import default_dtype, trained_format
 from murmura.swarm.export.huggingface.trained import TrainedModel
 from murmura.swarm.huggingface.chat import format_of
-from murmura.swarm.huggingface.config import open_config
-from murmura.swarm.huggingface.folder import end_tokens, folder_of
 from murmura.swarm.huggingface.hub import name_of
 from murmura.swarm.huggingface.language_model import processors_of, renderer_of
 from murmura.swarm.huggingface.offline import offline

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from murmura.swarm.huggingface.config import for_training, read_config
+from murmura.swarm.model_files.config import for_training, read_config
 
 if TYPE_CHECKING:
     from transformers import PreTrainedConfig

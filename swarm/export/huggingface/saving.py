@@ -9,6 +9,18 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from murmura.swarm.export.model_files.config import export_config
+from murmura.swarm.model_files.folder import (
+    ABOUT,
+    CONFIG,
+    GENERATION_CONFIG,
+    PROCESSOR_CONFIGS,
+    TOKENIZER_EXTRAS,
+    end_tokens,
+    read_json,
+    small_files_among,
+    weight_files,
+)
 from torch import Tensor
 
 from murmura.protocols.run import (
@@ -23,7 +35,6 @@ from murmura.protocols.run.data import DatasetSpec
 from murmura.protocols.schema import encode_for_peers
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.huggingface.composite import as_published
-from murmura.swarm.export.huggingface.config import export_config
 from murmura.swarm.export.huggingface.precision import check_dtype, converted, stored_dtype
 from murmura.swarm.export.huggingface.shards import STAGING, write_shards
 from murmura.swarm.export.huggingface.trained import TrainedModel
@@ -34,17 +45,6 @@ from murmura.swarm.huggingface.allowlist import (
     selects_hub_kernel,
 )
 from murmura.swarm.huggingface.chat import TEMPLATE, has_template, template_of
-from murmura.swarm.huggingface.folder import (
-    ABOUT,
-    CONFIG,
-    GENERATION_CONFIG,
-    PROCESSOR_CONFIGS,
-    TOKENIZER_EXTRAS,
-    end_tokens,
-    read_json,
-    small_files_among,
-    weight_files,
-)
 from murmura.swarm.huggingface.hub import base_name_of
 from murmura.swarm.huggingface.network import PREFIX
 from murmura.swarm.huggingface.offline import offline

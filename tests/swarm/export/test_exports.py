@@ -4,12 +4,12 @@ import json
 
 import pytest
 import torch
+from murmura.swarm.model_files.folder import files_in
 from safetensors.torch import load_file, save_file
 
 from murmura.node.errors import ConfigError
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.writing import describe, save_model
-from murmura.swarm.huggingface.folder import files_in
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.models.registry import build_stage
 from tests.swarm.data.corpus.runs import faq, new, write_rows

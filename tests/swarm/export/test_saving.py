@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 import torch
+from murmura.swarm.model_files.folder import read_json
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.huggingface.saving import save_folder
-from murmura.swarm.huggingface.folder import read_json
 from murmura.swarm.huggingface.network import WHOLE, build
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.huggingface.text_model import open_folder

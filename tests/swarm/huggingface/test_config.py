@@ -8,9 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 import torch
+from murmura.swarm.model_files.config import open_config
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.config import open_config
 from murmura.swarm.huggingface.network import build_whole
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.huggingface.text_model import open_folder

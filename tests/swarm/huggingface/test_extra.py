@@ -16,7 +16,7 @@ AT_ONCE = """
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from murmura.swarm.huggingface.config import open_config
+from murmura.swarm.model_files.config import open_config
 from murmura.swarm.huggingface.cutting import build_cut
 from murmura.swarm.huggingface.network import count_parameters
 from murmura.swarm.models.cut import cut_of

@@ -8,9 +8,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
+from murmura.swarm.model_files.folder import GGUF_SUFFIX, read_json
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.folder import GGUF_SUFFIX, read_json
 from murmura.swarm.huggingface.gguf import unpack_gguf
 from murmura.swarm.huggingface.network import build_whole
 from murmura.swarm.huggingface.opening import describe

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 import torch
+from murmura.swarm.model_files.config import open_config
 
 from murmura.protocols.run import HuggingFaceSpec, RunSpec, TrainingSpec
 from murmura.protocols.run.spec import run_from_plain
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.huggingface.saving import save_folder
-from murmura.swarm.huggingface.config import open_config
 from murmura.swarm.huggingface.network import build_whole
 from murmura.swarm.huggingface.opening import describe, open_tokens
 from murmura.swarm.huggingface.text_model import open_folder
