@@ -16,8 +16,8 @@ import torch
 from murmura.node.cli.commands.new import run_file_for
 from murmura.protocols.run import HuggingFaceSpec, run_from_plain
 from murmura.swarm.export.writing import describe, save_model
-from murmura.swarm.huggingface.tokenizer import start_tokens
-from murmura.swarm.models.registry import build_stage
+from murmura.swarm.kinds.models.registry import build_stage
+from murmura.swarm.tokenizers.loading import start_tokens
 
 _PROGRAM: Final = "llama-perplexity"
 _TEXT: Final = Path(__file__).parents[1] / "docs" / "modes.md"

@@ -1,4 +1,4 @@
-"""Protocol errors by fault: local ones crash the node, and a peer's are dropped and counted."""
+"""Errors by responsible party: this program, a peer, or the operator who supplies a run's files."""
 
 from __future__ import annotations
 
@@ -29,3 +29,7 @@ class RemoteProtocolError(ProtocolError):
     def blaming(self, peer: PeerID) -> RemoteProtocolError:
         """Return the same error with its sender named."""
         return RemoteProtocolError(self.reason, peer)
+
+
+class DataError(Exception):
+    """The run's data or model cannot be used on this machine. The message says what to do."""

@@ -231,7 +231,7 @@ def test_few_modules_know_the_older_data_kinds() -> None:
     assert importers == {
         "swarm/data/corpus/opening.py",
         "swarm/data/corpus/source.py",
-        "swarm/huggingface/tokens.py",
+        "swarm/huggingface/opening.py",
         "swarm/learner/preview.py",
         "swarm/pipeline/trainer/data.py",
     }

@@ -8,6 +8,10 @@ import shutil
 from pathlib import Path
 from typing import Final
 
+from safetensors.torch import load_file, save_file
+
+from murmura.node.cli.commands.new import model_on_disk
+from murmura.swarm.huggingface.gguf import unpack_gguf
 from murmura.swarm.model_files.folder import (
     CONFIG,
     GGUF_SUFFIX,
@@ -15,10 +19,6 @@ from murmura.swarm.model_files.folder import (
     small_files_among,
     weights_among,
 )
-from safetensors.torch import load_file, save_file
-
-from murmura.node.cli.commands.new import model_on_disk
-from murmura.swarm.huggingface.gguf import unpack_gguf
 
 _LAYER: Final = re.compile(r"\.layers\.(\d+)\.")
 

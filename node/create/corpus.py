@@ -15,7 +15,7 @@ from murmura.swarm.data.corpus.encoding import TokenEncoder
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.shards.opening import CACHE_BYTES, SHARD_LIST
 from murmura.swarm.data.shards.survey import Located, ShardSurvey, locate_shards, survey_shards
-from murmura.swarm.huggingface.tokenizer import load_tokenizer
+from murmura.swarm.tokenizers.loading import load_tokenizer
 
 LARGE_BYTES: Final = 32 << 20
 """Less data is tokenized whole within a minute."""

@@ -11,8 +11,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from murmura.swarm.model_files.folder import GGUF_SUFFIX, end_tokens, weight_files
-
 from murmura.node.create.byte_model import CONTEXT, MUON_PASSES, PASSES, new_run
 from murmura.node.create.corpus import shards_table
 from murmura.node.create.data_summary import summary_of
@@ -46,6 +44,7 @@ from murmura.swarm.data.examples.report import Report
 from murmura.swarm.data.shards.survey import Located
 from murmura.swarm.files.weights import weights_digest
 from murmura.swarm.huggingface.stopping import answer_ends
+from murmura.swarm.model_files.folder import GGUF_SUFFIX, end_tokens, weight_files
 
 _GOALS: Final = {
     "facts": "Teaching facts ({how}): rows are repeated until the model knows them. If it should"
@@ -295,12 +294,11 @@ def _open_model(choices: Choices) -> tuple[HuggingFaceSpec | None, bool, Limits]
     if not choices.model:
         return None, False, Limits(conversation=0, text=choices.context or CONTEXT)
     # These load torch.
-    from murmura.swarm.model_files.config import open_config
-
     from murmura.swarm.huggingface.cutting import check_cut
     from murmura.swarm.huggingface.gguf import unpack_gguf
     from murmura.swarm.huggingface.loss import check_loss_in_pipeline
     from murmura.swarm.huggingface.opening import describe
+    from murmura.swarm.model_files.config import open_config
 
     folder = Path(choices.model).expanduser().absolute()
     if folder.suffix == GGUF_SUFFIX:

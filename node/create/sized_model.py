@@ -7,15 +7,14 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.swarm.model_files.folder import CONFIG, TOKENIZER, TOKENIZER_EXTRAS
-
 from murmura.node.create.architecture import llama_of_size
 from murmura.node.create.created_files import store_created
 from murmura.node.create.scaling_rules import context_for
 from murmura.node.errors import ConfigError, file_error
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.hub import download, is_hub_name
-from murmura.swarm.huggingface.tokenizer import load_tokenizer
+from murmura.swarm.model_files.folder import CONFIG, TOKENIZER, TOKENIZER_EXTRAS
+from murmura.swarm.tokenizers.loading import load_tokenizer
 
 _TOKENIZER_FILES: Final = (
     TOKENIZER,

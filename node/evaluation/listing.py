@@ -11,8 +11,8 @@ from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.answers.questions import conversations, questions_in
 from murmura.swarm.huggingface.chat import format_of
-from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.learner.preview import last_question
+from murmura.swarm.tokenizers.loading import load_tokenizer
 
 _START_TOKENS: Final = 60
 

@@ -7,8 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TypeAlias
 
-from murmura.swarm.model_files.folder import ABOUT, has_weights, read_json
-
 from murmura.node.amendments.stored_run import stored_run
 from murmura.node.evaluation.rows import Tokenizing
 from murmura.node.host.paths import Paths
@@ -17,16 +15,18 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.data.chat.derive import derive_format
+from murmura.swarm.data.chat.plain import plain_template_for
 from murmura.swarm.data.chat.probes import TOOL_CALL
-from murmura.swarm.data.corpus.encoding import ByteEncoder, TokenEncoder, Vocabulary
+from murmura.swarm.data.corpus.encoding import ByteEncoder, TokenEncoder
 from murmura.swarm.data.corpus.survey import DEFAULT_LIMITS
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.single_file import read_export
 from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG
 from murmura.swarm.huggingface.stopping import answer_ends
 from murmura.swarm.huggingface.text_model import TokenTextModel
-from murmura.swarm.huggingface.tokenizer import load_tokenizer, plain_template_for
 from murmura.swarm.inference.text_model import TextModel
+from murmura.swarm.model_files.folder import ABOUT, has_weights, read_json
+from murmura.swarm.tokenizers.loading import Vocabulary, load_tokenizer
 
 Model: TypeAlias = TextModel | TokenTextModel
 

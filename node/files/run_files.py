@@ -10,12 +10,6 @@ from pathlib import Path
 from typing import Final, TypeAlias
 
 import trio
-from murmura.swarm.model_files.folder import (
-    PARTIAL_LIST,
-    check_files,
-    is_model_file,
-    is_weight_file,
-)
 
 from murmura.node.files.run_end import RunEnd
 from murmura.node.files.shards import ShardSupply
@@ -37,6 +31,12 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.files.sparse_model import SparseModel
 from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.model_files.folder import (
+    PARTIAL_LIST,
+    check_files,
+    is_model_file,
+    is_weight_file,
+)
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.state.chunks import FetchError
 from murmura.swarm.state.files import replacing, write_all

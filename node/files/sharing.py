@@ -11,12 +11,6 @@ from pathlib import Path
 from typing import Final
 
 import trio
-from murmura.swarm.model_files.folder import (
-    PARTIAL_LIST,
-    SPARSE_SUFFIX,
-    check_files,
-    is_weight_file,
-)
 
 from murmura.node.files.transfers import Transfers
 from murmura.node.run.file import options_of
@@ -32,6 +26,12 @@ from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.files.sparse_model import stored_manifests
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.model_files.folder import (
+    PARTIAL_LIST,
+    SPARSE_SUFFIX,
+    check_files,
+    is_weight_file,
+)
 
 log = logging.getLogger(__name__)
 

@@ -8,8 +8,6 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.swarm.model_files.folder import has_weights
-
 from murmura.node.errors import NodeError
 from murmura.node.history.contributions import unit_of
 from murmura.node.host.files import write_atomically
@@ -21,6 +19,7 @@ from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.hub import base_name_of
+from murmura.swarm.model_files.folder import has_weights
 
 _BEGIN: Final = b"<!-- murmura:begin (each export replaces this section) -->"
 _END: Final = b"<!-- murmura:end -->"

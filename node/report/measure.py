@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Final
 
 import torch
-from murmura.swarm.model_files.config import open_config
 
 from murmura.node.errors import ConfigError, NodeError, file_error
 from murmura.node.host.config import NodeConfig
@@ -27,10 +26,11 @@ from murmura.swarm.hosting import device as devices
 from murmura.swarm.hosting.errors import DeviceError, NonFiniteError
 from murmura.swarm.hosting.speedups import Speedups
 from murmura.swarm.huggingface.causal_lm import bare
-from murmura.swarm.huggingface.extra import quietly
-from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.learner.workers.opening import open_learner
 from murmura.swarm.measuring import rate
+from murmura.swarm.model_files.config import open_config
+from murmura.swarm.model_files.extra import quietly
+from murmura.swarm.model_files.offline import offline
 from murmura.swarm.system.readings import peak_resident_bytes
 
 _COMPARED_LENGTHS: Final = (128, 80)

@@ -10,8 +10,6 @@ from pathlib import Path
 from typing import Final
 
 import numpy as np
-from murmura.swarm.model_files.config import open_config
-from murmura.swarm.model_files.folder import CONFIG
 
 from murmura.node.errors import ConfigError
 from murmura.node.run.forecast import Machine, describe_need, forecasts, least_need
@@ -20,6 +18,8 @@ from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.data.corpus.store import Entry
 from murmura.swarm.huggingface.causal_lm import count_parameters
 from murmura.swarm.learner.task import TextTask
+from murmura.swarm.model_files.config import open_config
+from murmura.swarm.model_files.folder import CONFIG
 from murmura.swarm.models.footprint import Activations, Savings, whole
 
 

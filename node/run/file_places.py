@@ -8,11 +8,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from murmura.swarm.model_files.folder import folder_of
-
 from murmura.node.run.file import refused_pattern
 from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec
 from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.model_files.folder import folder_of
 
 log = logging.getLogger(__name__)
 

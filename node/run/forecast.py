@@ -7,8 +7,6 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.swarm.model_files.folder import weight_files
-
 from murmura.node.errors import ConfigError
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.container import memory_limit_bytes
@@ -19,6 +17,7 @@ from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.model import InstalledModelSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.mode_info import Forecast
+from murmura.swarm.model_files.folder import weight_files
 from murmura.swarm.system.readings import available_memory_bytes, total_memory_bytes
 
 PROGRAM_BYTES: Final = 500 << 20

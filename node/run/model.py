@@ -7,14 +7,13 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from murmura.swarm.model_files.folder import is_gguf
-
 from murmura.node.errors import ConfigError
 from murmura.node.modes import MODES
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.single_file import ExportError, load_model, read_export
 from murmura.swarm.inference.text_model import TextModel
-from murmura.swarm.models.registry import UnknownModelError
+from murmura.swarm.kinds.models.registry import UnknownModelError
+from murmura.swarm.model_files.folder import is_gguf
 
 if TYPE_CHECKING:
     from murmura.swarm.huggingface.text_model import TokenTextModel

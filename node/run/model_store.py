@@ -11,12 +11,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from murmura.swarm.model_files.folder import PARTIAL_LIST, is_weight_file
-
 from murmura.node.run.disk import tree_bytes
 from murmura.node.run.file_places import MODEL
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.run.files import NamedFile, list_untrusted
+from murmura.swarm.model_files.folder import PARTIAL_LIST, is_weight_file
 
 FILE_LIST: Final = "model.files"
 """In a run's directory: the file list whose hash identifies the model."""

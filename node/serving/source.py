@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import cast
 
 import torch
-from murmura.swarm.model_files.folder import ABOUT, is_library
 from torch import Tensor
 
 from murmura.node.errors import ConfigError, NodeError, NotRunningError, file_error
@@ -27,9 +26,8 @@ from murmura.swarm.expert_library.files import open_library
 from murmura.swarm.expert_library.library import Library
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.errors import DeviceError
-from murmura.swarm.huggingface.chat import format_of, has_template
+from murmura.swarm.huggingface.chat import format_of
 from murmura.swarm.huggingface.language_model import language_model, template_renderer
-from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.inference.byte_model import byte_model
 from murmura.swarm.inference.model import (
     LanguageModel,
@@ -41,6 +39,8 @@ from murmura.swarm.inference.model import (
 )
 from murmura.swarm.inference.replies import call_syntax, for_replies
 from murmura.swarm.inference.text_model import TextModel
+from murmura.swarm.model_files.folder import ABOUT, has_template, is_library
+from murmura.swarm.tokenizers.loading import load_tokenizer
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any, Final
 
 import torch
-from murmura.swarm.model_files.folder import is_gguf
 
 from murmura.node.errors import NodeError, file_error
 from murmura.node.export.checkpoints import write_model
@@ -29,6 +28,7 @@ from murmura.swarm.inference.model import RequestError
 from murmura.swarm.learner.personal import open_validation_task
 from murmura.swarm.learner.task import TextTask
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
+from murmura.swarm.model_files.folder import is_gguf
 
 _ROUTED_MAX: Final = 64
 

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
-from murmura.swarm.model_files.folder import is_gguf
 
 from murmura.node.errors import NodeError
 from murmura.node.export.options import (
@@ -61,6 +60,7 @@ from murmura.swarm.mode import (
     StoresResults,
 )
 from murmura.swarm.mode_info import merge_of
+from murmura.swarm.model_files.folder import is_gguf
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
 
 if TYPE_CHECKING:

@@ -13,10 +13,10 @@ import torch
 
 from murmura.swarm.answers.questions import Question
 from murmura.swarm.hosting.device import device_of
-from murmura.swarm.huggingface.extra import quietly
 from murmura.swarm.inference.completion import Completion
 from murmura.swarm.inference.model import LanguageModel
 from murmura.swarm.inference.sampling import Sampling
+from murmura.swarm.model_files.extra import quietly
 
 if TYPE_CHECKING:
     from murmura.swarm.huggingface.text_model import TokenTextModel

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from murmura.protocols.errors import DataError as DataError
+
 MEMORY_SHARE: Final = 4
 """Text may use half of a node's memory limit, and is briefly in memory twice."""
 ENCODING_HINT: Final = "set its encoding with `murmura new PATH --encoding NAME > run.toml`"
@@ -12,10 +14,6 @@ OWN_DATA_HINT: Final = (
 )
 DATA_SETTING: Final = "the `data` setting (`murmura run --data PATH`)"
 """Many commands read data, so hints name a whole command and never a bare flag."""
-
-
-class DataError(Exception):
-    """The run's data cannot be used on this machine. The message says what to do about it."""
 
 
 class TooLargeError(DataError):

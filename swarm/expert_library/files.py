@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Annotated
 
 import torch
-from murmura.swarm.model_files.folder import EXPERTS_INDEX
 from torch import Tensor
 
 from murmura.protocols.run import RunSpec
@@ -29,6 +28,7 @@ from murmura.swarm.huggingface.adapters import load_adapters
 from murmura.swarm.huggingface.causal_lm import PREFIX
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.mode_info import ExportOptions
+from murmura.swarm.model_files.folder import EXPERTS_INDEX
 from murmura.swarm.state.files import replacing, write_all
 
 

@@ -19,9 +19,9 @@ from murmura.protocols.run.model import LayeredModelSpec
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.swarm.data.sequences import END_OF_FILE
 from murmura.swarm.inference.text_model import TEMPERATURE, TextModel
+from murmura.swarm.kinds.models.registry import build_outline, build_stage
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.cut import cut_for
-from murmura.swarm.models.registry import build_outline, build_stage
 from murmura.swarm.state.files import replacing
 from murmura.swarm.state.tensor_file import write_safetensors
 from murmura.swarm.tensors.wire import spec_of

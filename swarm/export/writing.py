@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.swarm.model_files.folder import is_gguf
 from torch import Tensor
 
 from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
@@ -14,6 +13,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.single_file import describe, write_tensors
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.mode_info import EXPORT_DTYPES, ExportOptions, Merge
+from murmura.swarm.model_files.folder import is_gguf
 from murmura.swarm.state.start import PARAMETERS_SUFFIX
 
 __all__ = ["describe", "save_model", "write_export"]

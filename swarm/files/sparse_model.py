@@ -13,13 +13,6 @@ from pathlib import Path
 from typing import Final
 
 import trio
-from murmura.swarm.model_files.folder import (
-    CONFIG,
-    PARTIAL_LIST,
-    SPARSE_SUFFIX,
-    is_weight_file,
-    read_json,
-)
 from trio.to_thread import run_sync
 
 from murmura.protocols.errors import RemoteProtocolError
@@ -40,6 +33,13 @@ from murmura.swarm.files.weights import (
     tensor_spans,
 )
 from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.model_files.folder import (
+    CONFIG,
+    PARTIAL_LIST,
+    SPARSE_SUFFIX,
+    is_weight_file,
+    read_json,
+)
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.state.chunks import ChunkFetch, FetchError
 from murmura.swarm.state.fetch import FetchPlan

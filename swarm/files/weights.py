@@ -9,10 +9,9 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Final
 
-from murmura.swarm.model_files.folder import files_in, is_weight_file
-
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.manifests import manifest_of
+from murmura.swarm.model_files.folder import files_in, is_weight_file
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.state.manifest import Manifest
 

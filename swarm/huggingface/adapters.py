@@ -15,8 +15,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import torch
-from murmura.swarm.model_files.config import open_composite
-from murmura.swarm.model_files.folder import read_json
 from safetensors import SafetensorError
 from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
@@ -25,9 +23,11 @@ from murmura.protocols.run.model import EXPERTS, LoraSpec, is_expert_target
 from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.causal_lm import untie
-from murmura.swarm.huggingface.composite import DECODER, composite_name, text_name
 from murmura.swarm.huggingface.hub import find_fetched, is_hub_name, name_of
-from murmura.swarm.huggingface.offline import offline
+from murmura.swarm.model_files.composite import DECODER, composite_name, text_name
+from murmura.swarm.model_files.config import open_composite
+from murmura.swarm.model_files.folder import read_json
+from murmura.swarm.model_files.offline import offline
 from murmura.swarm.models.initial import fill_uniform
 from murmura.swarm.state.files import replacing, write_all
 

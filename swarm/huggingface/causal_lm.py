@@ -7,24 +7,24 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import torch
-from murmura.swarm.model_files.config import config_error, open_composite, open_config
-from murmura.swarm.model_files.folder import weight_files
 from safetensors import SafetensorError
 from safetensors.torch import load_file
 from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import device_of
-from murmura.swarm.huggingface.composite import TYPES, composite_name
 from murmura.swarm.huggingface.drawn import redraw
-from murmura.swarm.huggingface.extra import quietly
 from murmura.swarm.huggingface.frozen import FrozenWeight
 from murmura.swarm.huggingface.fused import fuse_adapters
-from murmura.swarm.huggingface.limits import check_buffers, limited_modules
 from murmura.swarm.huggingface.loss import row_sums, token_losses
-from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.huggingface.recomputation import recomputing
 from murmura.swarm.huggingface.weights import Tensors, Weights, fill
+from murmura.swarm.model_files.composite import TYPES, composite_name
+from murmura.swarm.model_files.config import config_error, open_composite, open_config
+from murmura.swarm.model_files.extra import quietly
+from murmura.swarm.model_files.folder import weight_files
+from murmura.swarm.model_files.limits import check_buffers, limited_modules
+from murmura.swarm.model_files.offline import offline
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.models.footprint import Activations, Savings

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 from typing import Final
-
-from murmura.swarm.model_files.folder import read_json
 
 from murmura.protocols.run import ChatsSpec, DataSpec, ExamplesSpec, OwnDataSpec, TurnsSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.schema import encode
 
-TEMPLATE: Final = "chat_template.jinja"
 _BODY: Final = """\
 {%- if messages[0]['role'] == 'system' -%}
 {{- before_system + messages[0]['content'] + after_system -}}{%- set spoken = messages[1:] -%}
@@ -27,14 +23,6 @@ _BODY: Final = """\
 {%- endif -%}
 {%- endfor -%}
 """
-
-
-def has_template(folder: Path) -> bool:
-    """Return whether a model directory has a chat template."""
-    settings = folder / "tokenizer_config.json"
-    return (folder / TEMPLATE).exists() or (
-        settings.exists() and bool(read_json(settings).get("chat_template"))
-    )
 
 
 def format_of(data: DataSpec | None) -> ChatFormat | TurnsSpec | None:

@@ -13,16 +13,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import torch
-from murmura.swarm.model_files.config import open_config
-from murmura.swarm.model_files.folder import weight_files
 from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.causal_lm import CausalLm, bare, build_whole, open_weights, skeleton
 from murmura.swarm.huggingface.decoding import DecoderCache
 from murmura.swarm.huggingface.drawn import initialize, redraw
-from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.huggingface.weights import fill
+from murmura.swarm.model_files.config import open_config
+from murmura.swarm.model_files.folder import weight_files
+from murmura.swarm.model_files.offline import offline
 from murmura.swarm.models.cut import Cut, cut_of
 
 if TYPE_CHECKING:

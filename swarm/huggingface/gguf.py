@@ -6,11 +6,10 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from murmura.swarm.model_files.folder import folder_of
-
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.extra import quietly
-from murmura.swarm.huggingface.offline import offline
+from murmura.swarm.model_files.extra import quietly
+from murmura.swarm.model_files.folder import folder_of
+from murmura.swarm.model_files.offline import offline
 from murmura.swarm.state.files import PARTIAL_SUFFIX
 
 

@@ -8,6 +8,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.hub_errors import explained
+from murmura.swarm.model_files.extra import needs_extra
 from murmura.swarm.model_files.folder import (
     CONFIG,
     FILES,
@@ -16,11 +20,6 @@ from murmura.swarm.model_files.folder import (
     TOKENIZER_EXTRAS,
     check_files,
 )
-
-from murmura.protocols.run import HuggingFaceSpec
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.hub_errors import explained
-from murmura.swarm.huggingface.extra import needs_extra
 
 _NAME: Final = re.compile(r"\w[\w.-]*/\w[\w.-]*", re.ASCII)
 _RUN_FILES: Final = (*FILES, *TOKENIZER_EXTRAS, *PROCESSOR_CONFIGS, "model*.safetensors")

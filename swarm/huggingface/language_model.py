@@ -9,8 +9,6 @@ from pathlib import Path
 from typing import Any, Final
 
 import torch
-from murmura.swarm.model_files.config import open_config
-from murmura.swarm.model_files.folder import GENERATION_CONFIG, end_of_text, read_json
 from torch import Tensor
 
 from murmura.protocols.run import TurnsSpec
@@ -22,9 +20,10 @@ from murmura.swarm.data.examples.example import Message
 from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface.codec import TokenCodec
 from murmura.swarm.huggingface.stopping import stop_tokens
-from murmura.swarm.huggingface.tokenizer import load_tokenizer
-from murmura.swarm.huggingface.tokens import open_tokenizer
 from murmura.swarm.inference.model import LanguageModel, Processor, Renderer, Session
+from murmura.swarm.model_files.config import open_config
+from murmura.swarm.model_files.folder import GENERATION_CONFIG, end_of_text, read_json
+from murmura.swarm.tokenizers.loading import load_tokenizer, open_tokenizer
 
 ONE_AT_A_TIME: Final = ("falcon_mamba", "jamba", "mamba", "zamba")
 """Their scan ignores the cached state if it is given more than one token."""

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from murmura.swarm.model_files.folder import has_weights
-
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import add_adapters
@@ -19,6 +17,7 @@ from murmura.swarm.huggingface.causal_lm import (
 )
 from murmura.swarm.huggingface.cutting import build_cut
 from murmura.swarm.huggingface.targets import add_stage_adapters
+from murmura.swarm.model_files.folder import has_weights
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.models.footprint import Activations
 

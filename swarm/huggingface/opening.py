@@ -6,20 +6,20 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
 import torch
-from murmura.swarm.model_files.config import check_spec, counts_of, open_config
-from murmura.swarm.model_files.folder import check_files, files_in, has_weights
 
 from murmura.protocols.run import HuggingFaceSpec, TextSpec
 from murmura.protocols.run.files import digest_of
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.legacy.tokens import run_tokens
 from murmura.swarm.huggingface.adapters import add_adapters, linear_layers
 from murmura.swarm.huggingface.causal_lm import CausalLm, outline
 from murmura.swarm.huggingface.cutting import cut_network
 from murmura.swarm.huggingface.hub import name_of
-from murmura.swarm.huggingface.limits import check_sequence
 from murmura.swarm.huggingface.network import bare, count_parameters
-from murmura.swarm.huggingface.tokens import run_tokens
+from murmura.swarm.model_files.config import check_spec, counts_of, open_config
+from murmura.swarm.model_files.folder import check_files, files_in, has_weights
+from murmura.swarm.model_files.limits import check_sequence
 from murmura.swarm.models.cut import Cut
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ import torch
 from torch import Tensor
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.offline import offline
+from murmura.swarm.model_files.offline import offline
 
 BLOCK: Final = 64
 _INT8_MAX: Final = 127

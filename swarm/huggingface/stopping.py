@@ -5,11 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from murmura.swarm.model_files.folder import end_tokens
-
 from murmura.protocols.run import TurnsSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.data.chat.render import stop_texts
+from murmura.swarm.model_files.folder import end_tokens
 
 
 def stop_tokens(

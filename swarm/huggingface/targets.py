@@ -6,7 +6,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import torch
-from murmura.swarm.model_files.config import open_config
 from torch import nn
 
 from murmura.protocols.run import HuggingFaceSpec
@@ -15,6 +14,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import add_adapters, linear_layers
 from murmura.swarm.huggingface.causal_lm import bare
 from murmura.swarm.huggingface.cutting import cut_network
+from murmura.swarm.model_files.config import open_config
 from murmura.swarm.models.cut import Cut, cut_for
 
 

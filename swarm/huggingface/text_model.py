@@ -9,16 +9,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from murmura.swarm.model_files.folder import (
-    ABOUT,
-    end_of_text,
-    end_tokens,
-    files_in,
-    has_weights,
-    is_library,
-    read_json,
-)
-
 from murmura.protocols.run import TurnsSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.schema import SchemaError, decode
@@ -33,12 +23,20 @@ from murmura.swarm.huggingface.language_model import (
 )
 from murmura.swarm.huggingface.network import CausalLm, build_whole
 from murmura.swarm.huggingface.stopping import answer_ends
-from murmura.swarm.huggingface.tokenizer import load_tokenizer
-from murmura.swarm.huggingface.tokens import open_tokenizer
 from murmura.swarm.huggingface.weights import as_frozen
 from murmura.swarm.inference.completion import continue_text
 from murmura.swarm.inference.model import LanguageModel, Processor, RequestError
 from murmura.swarm.inference.sampling import TEMPERATURE, Sampling
+from murmura.swarm.model_files.folder import (
+    ABOUT,
+    end_of_text,
+    end_tokens,
+    files_in,
+    has_weights,
+    is_library,
+    read_json,
+)
+from murmura.swarm.tokenizers.loading import load_tokenizer, open_tokenizer
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer

@@ -50,15 +50,15 @@ from murmura.swarm.data.partition import partition
 from murmura.swarm.data.samples import Samples, Split, standardised
 from murmura.swarm.data.sequences import Batching, RunText, Sampler, TokenBatch
 from murmura.swarm.hosting.device import device_of, free_bytes
+from murmura.swarm.kinds.models.registry import build_stage, build_whole
+from murmura.swarm.kinds.opening import open_run_text
 from murmura.swarm.learner.batch import Batch as Batch
 from murmura.swarm.learner.batch import ExampleBatch, sequence_losses, tensors_of
 from murmura.swarm.learner.preview import preview, taught_part
 from murmura.swarm.learner.sample import SECONDS_MAX, Sample
-from murmura.swarm.learner.text import open_run_text
 from murmura.swarm.models.classifier import SampleShape
 from murmura.swarm.models.classifier_sizes import classifier_sizes
 from murmura.swarm.models.footprint import microbatch_tokens
-from murmura.swarm.models.registry import build_stage, build_whole
 
 log = logging.getLogger(__name__)
 

@@ -30,7 +30,7 @@ def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
 
 def check_data(run: RunSpec, path: str) -> str:
     """Read the run's text as a node that trains would."""
-    from murmura.swarm.learner.text import open_run_text  # loads numpy
+    from murmura.swarm.kinds.opening import open_run_text  # loads numpy
     from murmura.swarm.pipeline.trainer.data import microbatches_over
 
     text = open_run_text(run, path=path)

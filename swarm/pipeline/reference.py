@@ -17,9 +17,9 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import AdamWSpec, RunSpec
 from murmura.swarm.data.sequences import Sampler, TokenBatch
 from murmura.swarm.hosting.schedule import is_decayed, learning_rate
+from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.learner.batch import sequence_losses
 from murmura.swarm.models.contract import StageModule
-from murmura.swarm.models.registry import build_stage
 
 
 @dataclass(frozen=True, slots=True)

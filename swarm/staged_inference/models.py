@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Protocol, cast
 
-from murmura.swarm.model_files.config import open_config
 from torch import Tensor, nn
 
 from murmura.protocols.run import ByteTransformerSpec, HuggingFaceSpec
@@ -14,6 +13,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.causal_lm import CausalLm
 from murmura.swarm.huggingface.cutting import check_cached
 from murmura.swarm.huggingface.decoding import DecoderCache, cached_context
+from murmura.swarm.model_files.config import open_config
 from murmura.swarm.models.byte_transformer import VOCABULARY, ByteCache
 
 

@@ -2,7 +2,7 @@
 
 from murmura.protocols.run import ByteTransformerSpec
 from murmura.swarm.huggingface.opening import describe
-from murmura.swarm.models.registry import build_stage
+from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.staged_inference import decoder
 from tests.devices.card import NAME
 from tests.swarm.huggingface.families import write_family

@@ -21,7 +21,7 @@ from murmura.node.monitoring.status import build_status
 from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
 from murmura.swarm.data.chat import derive
-from murmura.swarm.huggingface.tokenizer import load_tokenizer
+from murmura.swarm.tokenizers.loading import load_tokenizer
 from tests.fakes.directory import MemoryDirectory
 from tests.fakes.host import MemoryStream
 from tests.node.monitoring.test_http_server import get

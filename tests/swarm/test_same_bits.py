@@ -20,8 +20,8 @@ from murmura.swarm.collective.methods import method_named
 from murmura.swarm.collective.methods.layout import Fragments
 from murmura.swarm.hosting.flat import FlatLayout
 from murmura.swarm.hosting.optimizers import optimizer_of
+from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.learner.perturbation import Perturbation
-from murmura.swarm.models.registry import build_stage
 from tests.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.process, pytest.mark.guard]

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 import torch
 import trio
-from murmura.swarm.model_files.folder import PARTIAL_LIST, check_files, files_in, weight_files
 from safetensors.torch import load_file, save_file
 
 from murmura.protocols.ids import PeerID
@@ -16,6 +15,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.giving import GivenFiles
 from murmura.swarm.files.sparse_model import SparseModel
 from murmura.swarm.files.weights import stage_tensors, tensor_spans, weights_digest
+from murmura.swarm.model_files.folder import PARTIAL_LIST, check_files, files_in, weight_files
 from murmura.swarm.models.cut import cut_of
 from murmura.swarm.state.chunks import FetchError
 from tests.swarm.test_files import World, world

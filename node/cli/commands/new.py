@@ -358,12 +358,11 @@ def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
 
 def _is_current(run_file: Path) -> bool:
     """Check a run file's hashes with the readers of its own data kind. Raises NodeError."""
-    from murmura.swarm.model_files.folder import check_files
-
     from murmura.node.run.file import read_run_file
     from murmura.protocols.run import HuggingFaceSpec
     from murmura.swarm.data.corpus.source import text_mismatch
     from murmura.swarm.data.errors import DataError
+    from murmura.swarm.model_files.folder import check_files
 
     run = read_run_file(run_file, known=lambda _: True)
     if text_mismatch(run.data):
@@ -392,11 +391,10 @@ def _corpus_at(
     place: str, model: str, options: dict[str, Any], *, shards: bool | None, is_sized: bool
 ) -> Located | None:
     """Return the shards to train on, or None to read the data whole. Raises ConfigError."""
-    from murmura.swarm.model_files.folder import has_weights
-
     from murmura.node.create.corpus import LARGE_BYTES, find_corpus
     from murmura.node.errors import ConfigError
     from murmura.swarm.data.errors import DataError
+    from murmura.swarm.model_files.folder import has_weights
 
     try:
         if shards is None and model and not _needs_examples(options):

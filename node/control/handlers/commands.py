@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import msgpack
 import trio
-from murmura.swarm.model_files.folder import is_gguf
 
 from murmura.node.amendments.spreading.service import Amendments
 from murmura.node.control.handlers.generating import generation_commands
@@ -28,6 +27,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.mode import NotReadyError
+from murmura.swarm.model_files.folder import is_gguf
 
 PROTOCOL_VERSION: Final = 1
 PAUSE_S_MAX: Final = 366 * 86_400.0

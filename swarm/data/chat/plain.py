@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import json
-from typing import Final
+from typing import Any, Final
+
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.tokenizers.loading import start_tokens
 
 # The prompt ends at the colon, because most tokenizers attach a space to the word that follows it.
 _LABELLED: Final = r"""
@@ -50,3 +53,11 @@ def plain_template(*, labels: bool, bos: str, eos: str) -> str:
         for name, text in (("bos", bos), ("eos", eos))
     )
     return "\n".join(tokens) + (_LABELLED if labels else _BARE)
+
+
+def plain_template_for(tokenizer: Any, *, labels: bool) -> str:
+    """Return our own chat template with this tokenizer's special tokens. Raises DataError."""
+    if not tokenizer.eos_token:
+        raise DataError("the tokenizer has no EOS token, so the model could not learn to stop")
+    bos = tokenizer.decode(list(start_tokens(tokenizer)))
+    return plain_template(labels=labels, bos=bos, eos=tokenizer.eos_token)

@@ -5,9 +5,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
-
-from murmura.swarm.model_files.folder import end_of_text
+from typing import Any, Protocol
 
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.chat import ChatFormat
@@ -15,8 +13,9 @@ from murmura.swarm.data.chat.render import Rendered, render
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Example, Passage
 from murmura.swarm.data.sequences import END_OF_FILE
-from murmura.swarm.huggingface.tokenizer import start_tokens
-from murmura.swarm.huggingface.tokenizer_process import TokenizerProcess
+from murmura.swarm.model_files.folder import end_of_text
+from murmura.swarm.tokenizers.loading import Vocabulary, start_tokens
+from murmura.swarm.tokenizers.process import TokenizerProcess
 
 
 class Encoder(Protocol):
@@ -44,13 +43,6 @@ class ByteEncoder:
             )
         end = b"" if example.continues else END_OF_FILE
         return [array("B", example.text.encode() + end)]
-
-
-class Vocabulary(NamedTuple):
-    """What `TokenEncoder` needs to know of a model that belongs to no run."""
-
-    folder: str
-    vocabulary: int
 
 
 class TokenEncoder:

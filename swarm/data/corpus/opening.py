@@ -22,8 +22,8 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.sampler import TokenStream
 from murmura.swarm.data.legacy.text import read_run_text
 from murmura.swarm.data.sequences import RunText
-from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.state.files import replacing
+from murmura.swarm.tokenizers.loading import load_tokenizer
 
 _CACHE: Final = "tokens-examples-1"
 

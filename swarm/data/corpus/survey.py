@@ -18,6 +18,7 @@ from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.run.training import Goal
 from murmura.swarm.data.chat.derive import derive_format, mismatch
+from murmura.swarm.data.chat.plain import plain_template_for
 from murmura.swarm.data.chat.probes import REASONING, TOOL_CALL
 from murmura.swarm.data.corpus.checking import Checker
 from murmura.swarm.data.corpus.encoding import ByteEncoder, Encoder, TokenEncoder
@@ -29,7 +30,7 @@ from murmura.swarm.data.examples.example import Conversation, Record
 from murmura.swarm.data.examples.prepared import line_of, read_prepared
 from murmura.swarm.data.examples.reading import read_records
 from murmura.swarm.data.examples.report import Report
-from murmura.swarm.huggingface.tokenizer import load_tokenizer, plain_template_for
+from murmura.swarm.tokenizers.loading import load_tokenizer
 
 _CONTEXT_MIN: Final = 8
 _VALIDATED_FROM: Final = 10

@@ -19,7 +19,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.card import CARD
 from murmura.swarm.data.hub_errors import explained
 from murmura.swarm.data.shards.selection import training_shards
-from murmura.swarm.huggingface.extra import needs_extra
+from murmura.swarm.model_files.extra import needs_extra
 
 _TIMEOUT_S: Final = 30.0
 _READ_BYTES: Final = 1 << 20

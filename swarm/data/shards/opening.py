@@ -31,8 +31,8 @@ from murmura.swarm.data.shards.order import Order
 from murmura.swarm.data.shards.packing import Tokens
 from murmura.swarm.data.shards.store import Sources, Store, UnreadableShardError
 from murmura.swarm.data.shards.text import ShardedText
-from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.state.files import replacing, write_all
+from murmura.swarm.tokenizers.loading import load_tokenizer
 
 SHARD_LIST: Final = "shard-list"
 _VALIDATION: Final = "validation.safetensors"

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from murmura.swarm.export.gguf.errors import unsupported
-from murmura.swarm.huggingface.tokenizer import start_tokens
+from murmura.swarm.tokenizers.loading import start_tokens
 
 _WORDS: Final = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|"
 _REST: Final = r"| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+"

@@ -8,8 +8,6 @@ from pathlib import Path
 from typing import Any, Final
 
 import torch
-from murmura.swarm.model_files.config import open_config
-from murmura.swarm.model_files.folder import end_tokens, folder_of
 from torch import Tensor
 
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
@@ -24,11 +22,12 @@ from murmura.swarm.export.huggingface.trained import TrainedModel
 from murmura.swarm.huggingface.chat import format_of
 from murmura.swarm.huggingface.hub import name_of
 from murmura.swarm.huggingface.language_model import processors_of, renderer_of
-from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.huggingface.stopping import answer_ends
-from murmura.swarm.huggingface.tokenizer import load_tokenizer, start_tokens
-from murmura.swarm.huggingface.tokens import open_tokenizer
+from murmura.swarm.model_files.config import open_config
+from murmura.swarm.model_files.folder import end_tokens, folder_of
+from murmura.swarm.model_files.offline import offline
 from murmura.swarm.state.files import replacing, write_all
+from murmura.swarm.tokenizers.loading import load_tokenizer, open_tokenizer, start_tokens
 
 _TENSOR_TYPES: Final = {"float32": "F32", "float16": "F16", "bfloat16": "BF16"}
 _FILE_TYPES: Final = {"float32": "ALL_F32", "float16": "MOSTLY_F16", "bfloat16": "MOSTLY_BF16"}

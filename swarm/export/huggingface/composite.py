@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from murmura.swarm.model_files.config import open_composite
-from murmura.swarm.model_files.folder import has_weights
 from torch import Tensor
 
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.export.huggingface.trained import TrainedModel, forms_of
 from murmura.swarm.huggingface.causal_lm import open_weights, outline, skeleton
-from murmura.swarm.huggingface.composite import text_name
+from murmura.swarm.model_files.composite import text_name
+from murmura.swarm.model_files.config import open_composite
+from murmura.swarm.model_files.folder import has_weights
 
 
 class WithEncoders:

@@ -10,17 +10,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from murmura.swarm.export.model_files.config import export_config
-from murmura.swarm.model_files.folder import (
-    ABOUT,
-    CONFIG,
-    GENERATION_CONFIG,
-    PROCESSOR_CONFIGS,
-    TOKENIZER_EXTRAS,
-    end_tokens,
-    read_json,
-    small_files_among,
-    weight_files,
-)
 from torch import Tensor
 
 from murmura.protocols.run import (
@@ -33,25 +22,39 @@ from murmura.protocols.run import (
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.run.data import DatasetSpec
 from murmura.protocols.schema import encode_for_peers
+from murmura.swarm.data.chat.plain import plain_template_for
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.huggingface.composite import as_published
 from murmura.swarm.export.huggingface.precision import check_dtype, converted, stored_dtype
 from murmura.swarm.export.huggingface.shards import STAGING, write_shards
 from murmura.swarm.export.huggingface.trained import TrainedModel
 from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, save_adapters
-from murmura.swarm.huggingface.allowlist import (
+from murmura.swarm.huggingface.chat import template_of
+from murmura.swarm.huggingface.hub import base_name_of
+from murmura.swarm.huggingface.network import PREFIX
+from murmura.swarm.huggingface.stopping import stop_tokens
+from murmura.swarm.mode_info import Merge
+from murmura.swarm.model_files.allowlist import (
     allowed_generation_config,
     allowed_tokenizer_config,
     selects_hub_kernel,
 )
-from murmura.swarm.huggingface.chat import TEMPLATE, has_template, template_of
-from murmura.swarm.huggingface.hub import base_name_of
-from murmura.swarm.huggingface.network import PREFIX
-from murmura.swarm.huggingface.offline import offline
-from murmura.swarm.huggingface.stopping import stop_tokens
-from murmura.swarm.huggingface.tokenizer import load_tokenizer, plain_template_for
-from murmura.swarm.mode_info import Merge
+from murmura.swarm.model_files.folder import (
+    ABOUT,
+    CONFIG,
+    GENERATION_CONFIG,
+    PROCESSOR_CONFIGS,
+    TEMPLATE,
+    TOKENIZER_EXTRAS,
+    end_tokens,
+    has_template,
+    read_json,
+    small_files_among,
+    weight_files,
+)
+from murmura.swarm.model_files.offline import offline
 from murmura.swarm.state.files import replacing, write_all
+from murmura.swarm.tokenizers.loading import load_tokenizer
 
 log = logging.getLogger(__name__)
 

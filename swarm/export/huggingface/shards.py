@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Final
 
 import torch
-from murmura.swarm.model_files.folder import weights_among
 from torch import Tensor
 
 from murmura.swarm.export.huggingface.composite import WithEncoders
 from murmura.swarm.export.huggingface.precision import converted
 from murmura.swarm.export.huggingface.trained import TrainedModel
+from murmura.swarm.model_files.folder import weights_among
 from murmura.swarm.state.files import replacing
 from murmura.swarm.state.tensor_file import write_safetensors
 from murmura.swarm.tensors.wire import spec_of

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from murmura.swarm.model_files.config import open_config
-from murmura.swarm.model_files.folder import has_weights
 from torch import Tensor, nn
 
 from murmura.protocols.run import HuggingFaceSpec
@@ -14,6 +12,8 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import Merger, adapts_ends
 from murmura.swarm.huggingface.causal_lm import PREFIX, open_weights, skeleton
 from murmura.swarm.huggingface.weights import as_frozen
+from murmura.swarm.model_files.config import open_config
+from murmura.swarm.model_files.folder import has_weights
 
 
 def forms_of(network: nn.Module) -> dict[str, Tensor]:

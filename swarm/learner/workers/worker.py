@@ -10,13 +10,13 @@ import torch
 from murmura.swarm.hosting.channel import Channel, Message
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.kinds.models.registry import build_whole
 from murmura.swarm.learner.acceleration import Acceleration
 from murmura.swarm.learner.microbatches import Microbatches
 from murmura.swarm.learner.passes import NoOptimizer, Passes
 from murmura.swarm.learner.task import TextTask, classification_loss
 from murmura.swarm.learner.workers.group import Group
 from murmura.swarm.learner.workers.messages import Setup, batch_from_plain
-from murmura.swarm.models.registry import build_whole
 
 
 class Worker:

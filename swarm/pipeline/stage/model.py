@@ -30,9 +30,9 @@ from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.finite import require_finite
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import exact_cos, learning_rate
+from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.learner.batch import sequence_losses
 from murmura.swarm.models.contract import StageModule
-from murmura.swarm.models.registry import build_stage
 from murmura.swarm.pipeline.stage.activations import KeptForwards
 from murmura.swarm.pipeline.transfer.shapes import microbatches_of
 

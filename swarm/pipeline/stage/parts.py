@@ -10,7 +10,7 @@ from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.hosting.module import STEP
-from murmura.swarm.models.registry import build_outline
+from murmura.swarm.kinds.models.registry import build_outline
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
 from murmura.swarm.state.part import Part

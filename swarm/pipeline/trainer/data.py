@@ -5,14 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TypeVar
 
-from murmura.swarm.model_files.config import open_config
-
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec, TextSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.sampler import Dataset
 from murmura.swarm.data.sequences import Batching, RunText, Sampler
-from murmura.swarm.learner.text import open_run_text
+from murmura.swarm.kinds.opening import open_run_text
+from murmura.swarm.model_files.config import open_config
 
 DatasetT = TypeVar("DatasetT", bound=Dataset)
 

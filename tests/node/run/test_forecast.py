@@ -15,8 +15,8 @@ from murmura.node.run.file import options_of, refused_pattern, run_from_plain
 from murmura.node.run.forecast import check_fits, forecast_lines, forecasts
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
+from murmura.swarm.kinds.models.registry import build_whole
 from murmura.swarm.models.classifier import SampleShape
-from murmura.swarm.models.registry import build_whole
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.whole_model.forecast import AUDIT_VECTORS
 

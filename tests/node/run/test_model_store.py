@@ -1,9 +1,9 @@
 import hashlib
 
 import pytest
-from murmura.swarm.model_files.folder import PARTIAL_LIST
 
 from murmura.node.run import model_store
+from murmura.swarm.model_files.folder import PARTIAL_LIST
 
 SHA256 = hashlib.sha256(b"list").hexdigest()
 

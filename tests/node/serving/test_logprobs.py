@@ -8,10 +8,10 @@ import torch
 
 from murmura.swarm.huggingface.codec import TokenCodec
 from murmura.swarm.huggingface.language_model import CachedSession
-from murmura.swarm.huggingface.tokens import open_tokenizer
 from murmura.swarm.inference.byte_model import WindowSession, byte_model
 from murmura.swarm.inference.completion import Completion
 from murmura.swarm.inference.sampling import Sampling
+from murmura.swarm.tokenizers.loading import open_tokenizer
 from tests.node.serving.server import opened, served
 from tests.swarm.export.test_exports import load
 from tests.swarm.huggingface.current import write_current

@@ -14,7 +14,7 @@ from murmura.swarm.data import parser_process, parsers
 from murmura.swarm.data.errors import ParserUnavailableError, UnreadableError
 from murmura.swarm.data.legacy.documents import read_documents
 from murmura.swarm.data.parser_process import Parser, _refuse
-from murmura.swarm.huggingface.tokenizer_process import TokenizerProcess
+from murmura.swarm.tokenizers.process import TokenizerProcess
 from tests.swarm.data.samples import docx
 
 pytestmark = [pytest.mark.process, pytest.mark.guard]

@@ -4,14 +4,14 @@ import json
 
 import pytest
 import torch
-from murmura.swarm.model_files.folder import files_in
 from safetensors.torch import load_file, save_file
 
 from murmura.node.errors import ConfigError
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.huggingface.text_model import open_folder
-from murmura.swarm.models.registry import build_stage
+from murmura.swarm.kinds.models.registry import build_stage
+from murmura.swarm.model_files.folder import files_in
 from tests.swarm.data.corpus.runs import faq, new, write_rows
 from tests.swarm.huggingface.families import write_family
 from tests.swarm.huggingface.folders import transformers

@@ -8,17 +8,17 @@ from typing import Any
 
 import pytest
 import torch
-from murmura.swarm.model_files.folder import read_json
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.huggingface.saving import save_folder
 from murmura.swarm.huggingface.network import WHOLE, build
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.huggingface.text_model import open_folder
+from murmura.swarm.model_files.folder import read_json
 from tests.swarm.huggingface.folders import make_folder, transformers
 from tests.swarm.huggingface.published import FAMILIES, make_published, update_json
-from tests.swarm.huggingface.test_config import ALIASED, KERNEL
 from tests.swarm.huggingface.test_network import TOKENS
+from tests.swarm.model_files.test_config import ALIASED, KERNEL
 
 FORMS = [{}, {"rank": 2}, {"rank": 2, "merge": True}]
 

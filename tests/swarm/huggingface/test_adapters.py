@@ -20,9 +20,9 @@ from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG
 from murmura.swarm.huggingface.network import build_whole
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.huggingface.text_model import open_folder
+from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
-from murmura.swarm.models.registry import build_stage
 from tests.node.serving.server import opened
 from tests.swarm.huggingface.families import write_family
 from tests.swarm.huggingface.folders import make_folder, transformers, write_letters

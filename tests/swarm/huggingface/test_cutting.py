@@ -16,8 +16,8 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface import cutting
 from murmura.swarm.huggingface.cutting import check_cut
 from murmura.swarm.huggingface.opening import describe
+from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.models.cut import cut_for, cut_of
-from murmura.swarm.models.registry import build_stage
 from tests.swarm.huggingface.folders import SIZES, VOCABULARY, make_folder, transformers
 
 ARCHITECTURES = [

@@ -8,13 +8,13 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
-from murmura.swarm.model_files.folder import GGUF_SUFFIX, read_json
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.gguf import unpack_gguf
 from murmura.swarm.huggingface.network import build_whole
 from murmura.swarm.huggingface.opening import describe
-from murmura.swarm.huggingface.tokens import open_tokenizer
+from murmura.swarm.model_files.folder import GGUF_SUFFIX, read_json
+from murmura.swarm.tokenizers.loading import open_tokenizer
 from tests.swarm.export.test_saving import export
 from tests.swarm.huggingface.folders import LETTER, SIZES, make_folder
 from tests.swarm.huggingface.test_network import TOKENS

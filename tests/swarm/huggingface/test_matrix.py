@@ -12,10 +12,10 @@ from murmura.swarm.huggingface.decoding import DecoderCache
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.inference.completion import Completion
 from murmura.swarm.inference.sampling import Sampling
+from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.models.cut import Cut
-from murmura.swarm.models.registry import build_stage
 from tests.swarm.data.corpus.runs import new
 from tests.swarm.export.test_exports import TOKENS, perturbed
 from tests.swarm.huggingface.current import auto_class, write_current

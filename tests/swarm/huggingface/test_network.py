@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 import torch
-from murmura.swarm.model_files.config import open_config
 
 from murmura.protocols.run import HuggingFaceSpec, RunSpec, TrainingSpec
 from murmura.protocols.run.spec import run_from_plain
@@ -20,8 +19,9 @@ from murmura.swarm.huggingface.opening import describe, open_tokens
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import TextTask, open_task
+from murmura.swarm.model_files.config import open_config
+from tests.swarm.data.legacy.test_tokens import documents
 from tests.swarm.huggingface.folders import VOCABULARY, make_folder, transformers, write_letters
-from tests.swarm.huggingface.test_tokens import documents
 
 TOKENS = torch.randint(3, VOCABULARY, (2, 24), generator=torch.Generator().manual_seed(0))
 

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 
 from murmura.swarm.huggingface.codec import TokenCodec
 from murmura.swarm.huggingface.text_model import open_folder
-from murmura.swarm.huggingface.tokens import open_tokenizer
 from murmura.swarm.inference.completion import Completion
 from murmura.swarm.inference.sampling import Sampler, Sampling
 from murmura.swarm.inference.stop_sequences import StopSequences
+from murmura.swarm.tokenizers.loading import open_tokenizer
 from tests.swarm.huggingface.families import write_family, write_tokenizer
 
 

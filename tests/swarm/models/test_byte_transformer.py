@@ -9,9 +9,10 @@ from torch import Tensor
 
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.run import ByteTransformerSpec, InstalledModelSpec, LinkSpec
-from murmura.swarm.models import byte_transformer, registry
+from murmura.swarm.kinds.models import registry
+from murmura.swarm.kinds.models.registry import UnknownModelError, build_stage
+from murmura.swarm.models import byte_transformer
 from murmura.swarm.models.cut import cut_of
-from murmura.swarm.models.registry import UnknownModelError, build_stage
 
 SPEC = ByteTransformerSpec(layers=3, width=16, heads=2, context=16)
 LINKED = dataclasses.replace(SPEC, width=32, link=LinkSpec(width=16, stages=3))

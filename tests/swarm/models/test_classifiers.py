@@ -6,8 +6,8 @@ import torch
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import ByteTransformerSpec, ConvnetSpec, InstalledModelSpec, MlpSpec
 from murmura.protocols.run.model import ModelSpec
+from murmura.swarm.kinds.models.registry import UnknownModelError, build_whole
 from murmura.swarm.models.classifier import SampleShape, peer_seed
-from murmura.swarm.models.registry import UnknownModelError, build_whole
 
 SHAPE = SampleShape(channels=3, height=9, width=7, classes=5)
 SPECS: list[ModelSpec] = [

@@ -13,7 +13,7 @@ from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.huggingface import cutting
 from murmura.swarm.huggingface.decoding import DecoderCache
 from murmura.swarm.huggingface.opening import describe
-from murmura.swarm.models.registry import build_stage
+from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.staged_inference.client import Prediction
 from murmura.swarm.staged_inference.decoder import Decoder
 from murmura.swarm.staged_inference.models import vocabulary_of

@@ -18,7 +18,7 @@ from murmura.protocols.staged_inference.calls import GENERATE_SERVICE, FeedCall,
 from murmura.protocols.staged_inference.route import GenerationError
 from murmura.swarm.calls import Caller, CallError
 from murmura.swarm.data.legacy.sampler import TokenStream
-from murmura.swarm.models.registry import build_stage
+from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.pipeline.generation import Generation
 from murmura.swarm.pipeline.services import wire_of
 from murmura.swarm.staged_inference.client import ANSWERS_MAX

@@ -3,16 +3,15 @@
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.swarm.model_files.folder import end_of_text
-
 from murmura.node.create.byte_model import new_run
 from murmura.node.create.fine_tuning import new_tuned_run
 from murmura.protocols.run import TurnsSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.documents import read_documents
-from murmura.swarm.huggingface.extra import quietly
-from murmura.swarm.huggingface.offline import offline
+from murmura.swarm.model_files.extra import quietly
+from murmura.swarm.model_files.folder import end_of_text
+from murmura.swarm.model_files.offline import offline
 
 _SYSTEM, _FIRST, _ANSWER, _NEXT = "murmurasystem", "murmurafirst", "murmuraanswer", "murmuranext"
 _QUESTION: Final = "User: "

@@ -12,7 +12,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.shards.feed import Feed
 from murmura.swarm.data.shards.opening import Opening, open_shards, stored_list
 from murmura.swarm.data.shards.store import Sources
-from murmura.swarm.huggingface.tokenizer import load_tokenizer
+from murmura.swarm.tokenizers.loading import load_tokenizer
 from tests.patience import PATIENCE_S
 from tests.swarm.data.shards.corpora import documents, new_run, write_corpus, write_tokenizer
 

@@ -6,11 +6,11 @@ import json
 from pathlib import Path
 
 import pytest
-from murmura.swarm.model_files.folder import check_files, end_of_text, files_in
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.run.files import NamedFile, digest_of, list_of, list_untrusted
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.model_files.folder import check_files, end_of_text, files_in
 
 
 def folder_with(path: Path, **files: str) -> Path:

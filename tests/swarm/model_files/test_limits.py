@@ -10,11 +10,12 @@ from murmura.swarm.data.corpus.encoding import TokenEncoder
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Passage
 from murmura.swarm.data.legacy.text import read_text
-from murmura.swarm.huggingface import limits, tokenizer_process
+from murmura.swarm.data.legacy.tokens import run_tokens
 from murmura.swarm.huggingface.causal_lm import WHOLE
 from murmura.swarm.huggingface.opening import check_model, describe, stage_outline
-from murmura.swarm.huggingface.tokenizer import load_tokenizer
-from murmura.swarm.huggingface.tokens import open_tokenizer, run_tokens
+from murmura.swarm.model_files import limits
+from murmura.swarm.tokenizers import process as tokenizer_process
+from murmura.swarm.tokenizers.loading import load_tokenizer, open_tokenizer
 from tests.swarm.huggingface.folders import VOCABULARY, make_folder, transformers
 
 NEO = {"kind": "gpt_neo", "num_layers": 3, "attention_types": [[["global"], 3]]}

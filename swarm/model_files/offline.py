@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final, cast
 
-from murmura.swarm.huggingface.extra import needs_extra
+from murmura.swarm.model_files.extra import needs_extra
 
 _KERNELS: Final = "USE_HUB_KERNELS"
 _KERNEL_LOGGERS: Final = ("bitsandbytes.backends.cpu.ops", "kernels._internals.hf_hub")

@@ -5,14 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from murmura.swarm.model_files.folder import CONFIG, read_json
-
+from murmura.protocols.errors import DataError
 from murmura.protocols.run import HuggingFaceSpec
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface import composite
-from murmura.swarm.huggingface.allowlist import allowed_config, is_tagged_float
-from murmura.swarm.huggingface.limits import check_integers
-from murmura.swarm.huggingface.offline import offline
+from murmura.swarm.model_files import composite
+from murmura.swarm.model_files.allowlist import allowed_config, is_tagged_float
+from murmura.swarm.model_files.folder import CONFIG, read_json
+from murmura.swarm.model_files.limits import check_integers
+from murmura.swarm.model_files.offline import offline
 
 if TYPE_CHECKING:
     from transformers import PreTrainedConfig

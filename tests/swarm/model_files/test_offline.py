@@ -13,8 +13,8 @@ import pytest
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.hub import download
-from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.huggingface.text_model import open_folder
+from murmura.swarm.model_files.offline import offline
 from tests.swarm.export.test_saving import export
 from tests.swarm.huggingface.folders import make_folder
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from murmura.swarm.data.errors import DataError
+from murmura.protocols.errors import DataError
 
 _ONE_AT_A_TIME: Final = threading.RLock()
 

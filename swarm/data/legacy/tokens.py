@@ -16,22 +16,17 @@ from collections.abc import Iterator
 from contextlib import closing
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple, TypeAlias, cast
-
-from murmura.swarm.model_files.folder import TOKENIZER, end_of_text
+from typing import BinaryIO, Final, NamedTuple, TypeAlias, cast
 
 from murmura.protocols.run import ChatsSpec, TextSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.chats import ANSWER, ANSWER_END
 from murmura.swarm.data.legacy.text import read_run_text
 from murmura.swarm.data.sequences import END_OF_FILE
-from murmura.swarm.huggingface.extra import needs_extra
-from murmura.swarm.huggingface.tokenizer_limits import check_tokenizer
-from murmura.swarm.huggingface.tokenizer_process import TokenizerProcess
+from murmura.swarm.model_files.folder import TOKENIZER, end_of_text
 from murmura.swarm.state.files import replacing, write_all
-
-if TYPE_CHECKING:
-    from tokenizers import Tokenizer
+from murmura.swarm.tokenizers.loading import open_tokenizer
+from murmura.swarm.tokenizers.process import TokenizerProcess
 
 Buffer: TypeAlias = "bytes | mmap.mmap"
 
@@ -41,20 +36,6 @@ _BLOCK_BYTES: Final = 16 * 1024
 """Longer texts are split, between lines if possible: tokenizing takes 100 times the text's memory."""
 _BLOCKS_AT_ONCE: Final = 64
 _MARKS: Final = re.compile(f"([{ANSWER}{ANSWER_END}])")
-
-
-def open_tokenizer(folder: Path) -> Tokenizer:
-    """Return a directory's tokenizer, which is pure data. Raises DataError."""
-    with needs_extra():
-        from tokenizers import Tokenizer
-    check_tokenizer(folder / TOKENIZER)
-    try:
-        tokenizer = Tokenizer.from_file(str(folder / TOKENIZER))
-    except Exception as error:  # the library raises nothing narrower
-        raise DataError(f"{folder / TOKENIZER} is not a tokenizer: {str(error)[:200]}") from error
-    tokenizer.no_truncation()
-    tokenizer.no_padding()
-    return tokenizer
 
 
 def run_tokens(

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.extra import needs_extra
+from murmura.swarm.model_files.extra import needs_extra
 from tests.swarm.huggingface.folders import make_folder
 
 AT_ONCE = """

@@ -8,12 +8,12 @@ from unittest.mock import Mock
 
 import pytest
 import torch
-from murmura.swarm.model_files.config import open_config
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.network import build_whole
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.huggingface.text_model import open_folder
+from murmura.swarm.model_files.config import open_config
 from tests.swarm.huggingface.folders import make_folder, transformers
 from tests.swarm.huggingface.published import FAMILIES, make_published, update_json
 from tests.swarm.huggingface.test_network import TOKENS

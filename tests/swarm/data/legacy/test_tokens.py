@@ -10,7 +10,8 @@ from murmura.protocols.run import DocumentsSpec, TextSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.documents import read_documents
 from murmura.swarm.data.legacy.text import read_text
-from murmura.swarm.huggingface.tokens import open_tokenizer, run_tokens
+from murmura.swarm.data.legacy.tokens import run_tokens
+from murmura.swarm.tokenizers.loading import open_tokenizer
 from tests.swarm.huggingface.folders import LETTER, VOCABULARY, make_folder, write_letters
 
 

@@ -9,22 +9,29 @@ import json
 import re
 import tempfile
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from murmura.protocols.errors import DataError
+from murmura.swarm.model_files.allowlist import allowed_tokenizer_config
 from murmura.swarm.model_files.config import read_config
-from murmura.swarm.model_files.folder import CONFIG, TOKENIZER, read_json
+from murmura.swarm.model_files.extra import needs_extra, quietly
+from murmura.swarm.model_files.folder import CONFIG, TEMPLATE, TOKENIZER, has_template, read_json
+from murmura.swarm.model_files.offline import offline
+from murmura.swarm.tokenizers.limits import check_tokenizer
 
-from murmura.swarm.data.chat.plain import plain_template
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.allowlist import allowed_tokenizer_config
-from murmura.swarm.huggingface.chat import TEMPLATE, has_template
-from murmura.swarm.huggingface.extra import quietly
-from murmura.swarm.huggingface.offline import offline
-from murmura.swarm.huggingface.tokenizer_limits import check_tokenizer
+if TYPE_CHECKING:
+    from tokenizers import Tokenizer
 
 _FILTERED: Final = ("tokenizer_config.json", "special_tokens_map.json")
 _LINKED: Final = (TOKENIZER, TEMPLATE)
 _CLASS: Final = re.compile(r"\w+Tokenizer(Fast)?|TokenizersBackend")
+
+
+class Vocabulary(NamedTuple):
+    """What tokenizing needs to know of a model: where its tokenizer is, and its number of tokens."""
+
+    folder: str
+    vocabulary: int
 
 
 @offline()
@@ -79,9 +86,15 @@ def start_tokens(tokenizer: Any) -> tuple[int, ...]:
     return tuple(added[:count])
 
 
-def plain_template_for(tokenizer: Any, *, labels: bool) -> str:
-    """Return our own chat template with this tokenizer's special tokens. Raises DataError."""
-    if not tokenizer.eos_token:
-        raise DataError("the tokenizer has no EOS token, so the model could not learn to stop")
-    bos = tokenizer.decode(list(start_tokens(tokenizer)))
-    return plain_template(labels=labels, bos=bos, eos=tokenizer.eos_token)
+def open_tokenizer(folder: Path) -> Tokenizer:
+    """Return the tokenizer that `tokenizer.json` alone defines. Raises DataError."""
+    with needs_extra():
+        from tokenizers import Tokenizer
+    check_tokenizer(folder / TOKENIZER)
+    try:
+        tokenizer = Tokenizer.from_file(str(folder / TOKENIZER))
+    except Exception as error:  # the library raises nothing narrower
+        raise DataError(f"{folder / TOKENIZER} is not a tokenizer: {str(error)[:200]}") from error
+    tokenizer.no_truncation()
+    tokenizer.no_padding()
+    return tokenizer

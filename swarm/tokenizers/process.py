@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from murmura.swarm.data.errors import DataError
+from murmura.protocols.errors import DataError
 from murmura.swarm.system.memory_cap import cap_memory, single_threaded_environment
 from murmura.swarm.system.tether import tethered_group
 
@@ -31,7 +31,7 @@ _TEXT_S: Final = 1e-3
 _BYTE_TOKENS: Final = 4
 _RESERVE_TOKENS: Final = 1 << 16
 _THREADS_MAX: Final = 8
-_COMMAND: Final = (sys.executable, "-P", "-m", "murmura.swarm.huggingface.tokenizer_process")
+_COMMAND: Final = (sys.executable, "-P", "-m", "murmura.swarm.tokenizers.process")
 
 
 class Encoded(NamedTuple):

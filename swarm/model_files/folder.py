@@ -13,9 +13,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.errors import DataError, RemoteProtocolError
 from murmura.protocols.run.files import NamedFile, digest_of, list_untrusted
-from murmura.swarm.data.errors import DataError
 
 EXPERTS_INDEX: Final = "experts.json"
 ABOUT: Final = "murmura.json"
@@ -23,6 +22,7 @@ ABOUT: Final = "murmura.json"
 CONFIG: Final = "config.json"
 GENERATION_CONFIG: Final = "generation_config.json"
 TOKENIZER: Final = "tokenizer.json"
+TEMPLATE: Final = "chat_template.jinja"
 GGUF_SUFFIX: Final = ".gguf"
 PARTIAL_LIST: Final = "partial.files"
 """Marks a directory with only some stages' weights, and lists the complete model's files."""
@@ -34,7 +34,7 @@ _SMALL: Final = (
     GENERATION_CONFIG,
     "tokenizer_config.json",
     "special_tokens_map.json",
-    "chat_template.jinja",
+    TEMPLATE,
 )
 _WEIGHTS: Final = re.compile(r"model(-\d{5}-of-\d{5})?\.safetensors")
 FILES: Final = (*_SMALL, "model.safetensors", "model-*.safetensors", "model.safetensors.index.json")
@@ -152,6 +152,14 @@ def weight_files(folder: Path, version: int = 2, *, partial: bool = False) -> li
 def has_weights(folder: Path, version: int = 2) -> bool:
     """Return whether a model directory has weights, or only describes the architecture."""
     return bool(weight_files(folder, version, partial=True))
+
+
+def has_template(folder: Path) -> bool:
+    """Return whether a model directory has a chat template."""
+    settings = folder / "tokenizer_config.json"
+    return (folder / TEMPLATE).exists() or (
+        settings.exists() and bool(read_json(settings).get("chat_template"))
+    )
 
 
 def is_model_file(name: str, version: int) -> bool:

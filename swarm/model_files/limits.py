@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-from murmura.swarm.data.errors import DataError
+from murmura.protocols.errors import DataError
 from murmura.swarm.system.readings import total_memory_bytes
 
 if TYPE_CHECKING:

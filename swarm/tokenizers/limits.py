@@ -9,7 +9,7 @@ import math
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.swarm.data.errors import DataError
+from murmura.protocols.errors import DataError
 
 _FILE_BYTES_MAX: Final = 64 << 20
 _TOKEN_ID_MAX: Final = 1 << 24

@@ -1,0 +1,1 @@
+"""The model kinds. Their modules load without torch: a method imports it when it needs it."""

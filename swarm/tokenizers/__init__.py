@@ -1,0 +1,1 @@
+"""Loads and runs untrusted tokenizers, for both data and models."""
