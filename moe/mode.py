@@ -13,7 +13,7 @@ import statistics
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgpack
 import trio
@@ -31,7 +31,6 @@ from murmura.moe.server import ROWS_MAX
 from murmura.moe.stored import HeldPart, Inventory, store_inventory
 from murmura.moe.table import call_figures, expert_rows, host_rows
 from murmura.moe.task import MoeTask
-from murmura.protocols.divergence import HALTED
 from murmura.protocols.founding import MODEL_HOLDER
 from murmura.protocols.frames import Limits, number_untrusted
 from murmura.protocols.ids import PeerID
@@ -45,7 +44,6 @@ from murmura.protocols.run.judging import background_of
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import Answer, Incoming, Refusal
 from murmura.swarm.calls.endpoints import HEADER_BYTES, SHORT, Endpoint
-from murmura.swarm.data.corpus.opening import open_text
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GOSSIP_SERVICE, GossipHooks, GossipPeer
@@ -53,8 +51,7 @@ from murmura.swarm.hosting.compute import ComputeThread, torch_threads
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.model import TrainedBatch
-from murmura.swarm.learner.task import Evaluation
-from murmura.swarm.learner.throughput import RecentBatches
+from murmura.swarm.learner.task import Evaluation, TextTask
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.presence import LOOK_UP_EVERY_S, Presence
 from murmura.swarm.resources import Resources
@@ -64,7 +61,8 @@ from murmura.swarm.state.part import Part
 from murmura.swarm.state.snapshot import Snapshot, expected_specs
 from murmura.swarm.state.transfer import Snapshots as StateService
 from murmura.swarm.system.readings import total_memory_bytes
-from murmura.swarm.whole_model.out_of_memory import LEAVE_S, memory_problem
+from murmura.swarm.whole_model.local_training import LocalTraining
+from murmura.swarm.whole_model.out_of_memory import LEAVE_S
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote
 from murmura.swarm.whole_model.setup import initial_state, open_device
@@ -111,7 +109,6 @@ class MoeMode:
         self._peer: ExpertPeer | None = None
         self._placing: ExpertPlacing | None = None
         self._gossip: GossipPeer | None = None
-        self._learner: Learner | None = None
         self._models: Models | None = None
         self._state: StateService | None = None
         self._initial: InitialState | None = None
@@ -124,10 +121,7 @@ class MoeMode:
         self._capacities: dict[PeerID, int] = {}
         self._experts_left = trio.Event()
         self._trunk_left = trio.Event()
-        self._has_data = True
-        self._data_problem = ""
-        self._pace = RecentBatches(context.run.training.batch)
-        self._evaluation: Evaluation | None = None
+        self._local = LocalTraining(context)
         self.steps_failed = 0
         """Times that a training step found too few experts; each was tried again."""
         self._awaits_holder = False
@@ -287,18 +281,17 @@ class MoeMode:
             resources.more.append(trunk)
             if self._models is None or self._begun:
                 task = await self._open_task(peer)
-                learner = await trunk.run_own(self._new_learner, task, self._learner)
+                learner = await trunk.run_own(self._new_learner, task, self._local.learner)
                 if self._models is None:
                     resumed = await self._own.resume(learner, trunk)
                     try:
                         joins = not resumed and await self._begin_from_start(learner, trunk)
                     except StartMisfitError as error:
-                        self._data_problem = f"start: {error}; {_START_HINT}"
-                        log.error("cannot train: %s", self._data_problem)
+                        self._local.stop(f"start: {error}; {_START_HINT}")
                         return
                 await self._wait_for_experts(peer)
                 self._models = await trunk.run_own(Models, learner, self._spec.averaging())
-                self._learner = learner
+                self._local.learner = learner
             self._gossip = GossipPeer(
                 self._context,
                 Resources(resources.caller, trunk, resources.codec),
@@ -306,11 +299,11 @@ class MoeMode:
                 epoch=self._own.new_epoch(),
                 founds=founds and not self._begun,
                 joins=joins,
-                has_data=self._has_data,
+                has_data=self._local.has_data,
                 averages=self._own.averages,
                 hooks=GossipHooks(
                     trained=self._trained,
-                    evaluated=lambda evaluation: setattr(self, "_evaluation", evaluation),
+                    evaluated=self._evaluated,
                     averaged=lambda averaging: None,
                     rolled_back=lambda: log.warning(
                         "the trunk has diverged: rolled back to the last finite state"
@@ -334,26 +327,20 @@ class MoeMode:
 
     async def _stop_if_out_of_memory(self, error: Exception, activity: str = "training") -> bool:
         """Hand over the experts and show why, because a restart would fail again."""
-        if problem := memory_problem(error, activity):
-            self._data_problem = problem
-            self._trunk_left.set()
-            await self.drain(LEAVE_S)
-        return bool(problem)
+        if not self._local.stop_if_out_of_memory(error, activity):
+            return False
+        self._trunk_left.set()
+        await self.drain(LEAVE_S)
+        return True
 
     async def _open_task(self, peer: ExpertPeer) -> MoeTask:
         """Without the data, wait for the end of the run, to fetch its model."""
-        context = self._context
-        read = functools.partial(
-            open_text, self._run, path=context.options.data, kept_in=context.folder
-        )
         try:
-            text = await context.checkpoints.with_room(lambda: trio.to_thread.run_sync(read))
+            text = cast("TextTask", await self._local.open_task()).text
         except DataError as error:
-            self._data_problem = str(error)
-            log.error("cannot train: %s", error)
+            self._local.stop(str(error))
             await self._context.ended()
             text = None
-        self._has_data = text is not None
         return MoeTask(
             self._run,
             text,
@@ -481,39 +468,38 @@ class MoeMode:
         self.steps_failed += 1
 
     def _trained(self, trained: TrainedBatch, evaluation: Evaluation | None) -> None:
-        self._pace.trained(trio.current_time(), trained.loss if trained.finite else None)
+        self._local.trained(trained)
         if evaluation is not None:
-            self._evaluation = evaluation
+            self._evaluated(evaluation)
+
+    def _evaluated(self, evaluation: Evaluation) -> None:
+        self._local.evaluated(evaluation, self._step)
+
+    @property
+    def _step(self) -> int | None:
+        return self._local.learner.trained if self._local.learner is not None else None
 
     def _alive(self, peer: ExpertPeer) -> int:
         now_s = trio.current_time()
         return sum(len(peer.view.alive(grid, now_s)) for grid in self._grids)
 
     def progress(self) -> Progress:
-        learner = self._learner
+        gossip = self._gossip
         hosted = len(self._peer.server.hosted) if self._peer is not None else 0
-        divergence = (
-            self._gossip.divergence.problem if self._gossip is not None else "",
-            self._evaluation.problem if self._evaluation else "",
+        local = self._local.progress(
+            gossip.divergence if gossip else None, finished=gossip is not None and gossip.finished
         )
-        finished = self._gossip is not None and self._gossip.finished
-        return Progress(
+        return dataclasses.replace(
+            local,
             in_run=self._peer is not None,
-            role=f"{hosted} experts" + (", trains" if self._gossip is not None else ""),
-            step=learner.trained if learner is not None else None,
-            steps=self._run.training.steps,
-            finished=finished,
-            loss=self._pace.loss,
-            held_out_loss=self._evaluation.loss if self._evaluation else None,
-            samples_per_second=self._pace.samples_per_second,
+            role=f"{hosted} experts" + (", trains" if gossip is not None else ""),
+            step=self._step,
             peers=len(self._capacities) + 1,
-            waiting_for=self._waiting_for(),
-            resting=self._gossip is None
-            and (not self._context.options.train or self._returning_s > 0),
-            problems=tuple(filter(None, ("" if finished else self._data_problem, *divergence))),
-            diverged=any(divergence),
+            waiting_for=local.waiting_for or self._waiting_for(),
+            resting=gossip is None and (not self._context.options.train or self._returning_s > 0),
             warnings=(
-                *(self._gossip.warnings if self._gossip is not None else ()),
+                *local.warnings,
+                *(gossip.warnings if gossip is not None else ()),
                 *(self._placing.losses.warnings if self._placing is not None else ()),
             ),
         )
@@ -522,8 +508,6 @@ class MoeMode:
         if self._awaits_holder or (self._gossip is not None and self._gossip.core.awaits_holder):
             return MODEL_HOLDER
         if self._gossip is not None:
-            if self._gossip.divergence.halted:
-                return HALTED
             if self._gossip.finished:
                 return _COMPLETE
             return "another trainer's trunk" if self._gossip.core.starting else None
@@ -549,16 +533,13 @@ class MoeMode:
     def detail(self) -> dict[str, Any]:
         peer = self._peer
         placing = self._placing
-        status: dict[str, Any] = {
-            "data_problem": self._data_problem or None,
-            "experts": sum(map(len, self._grids)),
-        }
+        status = self._local.detail() | {"experts": sum(map(len, self._grids))}
         if peer is None or placing is None:
             return status
         now_s = trio.current_time()
         core = placing.core
         stats = [expert.stats for expert in peer.server.experts.values()]
-        learner = self._learner
+        learner = self._local.learner
         layers = [mixture.stats for mixture in mixtures(learner.hosted.module)] if learner else []
         return status | {
             "experts_alive": self._alive(peer),
@@ -608,7 +589,7 @@ class MoeMode:
         placing = self._placing
         if gossip is None or models is None or peer is None or placing is None:
             raise ExportRefusedError("this node does not train, or has not started yet")
-        if not (self._has_data or gossip.finished):
+        if not (self._local.has_data or gossip.finished):
             raise ExportRefusedError("this node is still fetching the final model")
         assert self._resources is not None
         export = Export(self._context, self._resources, peer, placing, gossip, models)

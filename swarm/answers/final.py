@@ -69,15 +69,21 @@ class FinalScore:
         return self._latest if self._latest and self._latest.model == self._final_model() else None
 
     async def run(self, measure: Callable[[], Awaitable[Answers | None]]) -> None:
-        """Never raises: a run finishes without its score."""
+        """Score every final model until cancelled. Never raises: a run finishes without its score."""
+        await self.once(measure)
+        while self.wanted:
+            await trio.sleep(_POLL_S)
+            await self._score(measure)
+
+    async def once(self, measure: Callable[[], Awaitable[Answers | None]]) -> None:
+        """Score the present final model, unless its score is stored. Never raises."""
         if self.wanted:
             self._latest = await trio.to_thread.run_sync(read_scored, self._folder, self._run)
-        while self.wanted:
-            if self.pending and (model := self._final_model()) is not None:
-                await self._score(model, measure)
-            await trio.sleep(_POLL_S)
+            await self._score(measure)
 
-    async def _score(self, model: str, measure: Callable[[], Awaitable[Answers | None]]) -> None:
+    async def _score(self, measure: Callable[[], Awaitable[Answers | None]]) -> None:
+        if not self.pending or (model := self._final_model()) is None:
+            return
         answers = None
         try:
             answers = await measure()

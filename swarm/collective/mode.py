@@ -104,7 +104,8 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         return replica
 
     def _release_model(self) -> None:
-        self._model = self._learner = self._parts = None
+        super()._release_model()
+        self._parts = None
 
     async def _resume_own(self, replica: Replica, resources: Resources) -> None:
         """Load the local model that belongs to the loaded outer state, if there is one."""
@@ -146,7 +147,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
                 trained=self._trained,
                 stepped=functools.partial(self._stepped, resources),
                 evaluated=self._evaluated,
-                retain=self._retain,
+                retain=self._local.retain,
                 averaged=functools.partial(self._averaged, resources),
                 finished=functools.partial(self._finished, resources),
                 look=self._presence.look_now,
@@ -158,7 +159,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
                 adopted=functools.partial(self._adopted, resources),
             ),
             run_batch=self._run_batch,
-            has_data=self._has_data,
+            has_data=self._local.has_data,
         )
 
     def _contacts(self) -> tuple[PeerID, ...]:
@@ -198,8 +199,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             if steps > self._peer.core.round_steps:
                 item = await self._context.checkpoints.abandon(part, resources.compute, steps=steps)
                 self._abandoned.add(item)
-                self._pace.forget_losses()
-                self._evaluation = self._sample = None  # they describe the abandoned model
+                self._local.forget_results()
                 log.warning("%s", item.notice(self._run))
 
     async def _adopted(self, resources: Resources, supersedes: bool) -> None:
@@ -263,7 +263,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
 
     def _trained(self, trained: TrainedBatch) -> None:
         self._steps_trained += trained.finite
-        self._pace.trained(trio.current_time(), trained.measured_loss, trained.samples)
+        self._local.trained(trained)
 
     @property
     def _step(self) -> int | None:
@@ -279,7 +279,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             in_run=progress.in_run and peer.core.ready,
             resting=peer.core.waits_for_peers > 0 and not peer.core.awaits_holder,
             problems=(*progress.problems, *self._round_problems()),
-            samples_trained=self._pace.samples_trained,
+            samples_trained=self._local.recent.samples_trained,
             warnings=(*progress.warnings, *self._warnings(peer)),
         )
         return peer.workload.annotate(progress)
@@ -328,7 +328,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         exchanged = peer.bytes_exchanged
         status |= peer.workload.detail() | peer.defence.detail()
         return status | {
-            "samples_trained": self._pace.samples_trained,
+            "samples_trained": self._local.recent.samples_trained,
             "abandoned": [
                 {
                     "step": item.step,

@@ -71,7 +71,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         """Load the stored model, and return whether training continues from one."""
         best = self._context.checkpoints.best
         compute = resources.compute
-        if not (self._has_data and may_recover(self._run, best)):
+        if not (self._local.has_data and may_recover(self._run, best)):
             return await self._own.resume(learner, compute)
         baseline = await compute.run_own(probe_losses, learner)
         if await self._own.resume(learner, compute):
@@ -89,7 +89,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             hooks=GossipHooks(
                 trained=self._trained,
                 evaluated=self._evaluated,
-                retain=self._retain,
+                retain=self._local.retain,
                 averaged=self._averaged,
                 rolled_back=self._rolled_back,
                 stepped=functools.partial(self._stepped, resources),
@@ -99,7 +99,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
                 failed=self._stop_if_out_of_memory,
             ),
             run_batch=self._run_batch,
-            has_data=self._has_data,
+            has_data=self._local.has_data,
         )
 
     def _result(self, model: Models) -> tuple[str, Tensor]:
@@ -112,7 +112,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
     # --- progress ---
 
     def _trained(self, trained: TrainedBatch, evaluation: Evaluation | None) -> None:
-        self._pace.trained(trio.current_time(), trained.measured_loss, trained.samples)
+        self._local.trained(trained)
         if evaluation is not None:
             self._evaluated(evaluation)
         if self._step == self._run.training.steps:
@@ -215,7 +215,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             return await self._write_best(path, options)
         peer = self._peer
         models = self._model
-        if peer is None or models is None or not (self._has_data or peer.finished):
+        if peer is None or models is None or not (self._local.has_data or peer.finished):
             raise ExportRefusedError("this node has not started training yet")
         vectors = [await peer.on_model(models.copy)]
         if vectors[0] is None:

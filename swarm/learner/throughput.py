@@ -44,6 +44,12 @@ class RecentBatches:
         return statistics.fmean(self._losses) if self._losses else None
 
     @property
+    def seconds_per_batch(self) -> float:
+        """0 before the second batch."""
+        times_s = self._times_s
+        return (times_s[-1] - times_s[0]) / (len(times_s) - 1) if len(times_s) > 1 else 0.0
+
+    @property
     def samples_per_second(self) -> float | None:
         """None before the second batch."""
         times_s = self._times_s

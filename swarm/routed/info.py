@@ -7,7 +7,7 @@ from typing import Final
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import Metric, ModeInfo, NodeOptions
 from murmura.swarm.whole_model.forecast import forecast
-from murmura.swarm.whole_model.info import check_data
+from murmura.swarm.whole_model.info import DEVICE_METRICS, check_data
 
 MODE: Final = "routed"
 
@@ -28,6 +28,7 @@ INFO: Final = ModeInfo(
     takes_device=True,
     takes_devices=True,
     metrics=(
+        *DEVICE_METRICS,
         Metric(key="experts", name="stored", help="Experts that this node stores."),
         Metric(key="copies", help="Connected members that have this node's newest expert."),
     ),

@@ -6,6 +6,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,7 +16,6 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.routed.card import Card
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.mode import ExportRefusedError, NotReadyError, Progress, RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.routed.holding import Holding
@@ -23,7 +23,7 @@ from murmura.swarm.routed.info import MODE
 from murmura.swarm.routed.payload import PayloadFormat
 from murmura.swarm.routed.training import DivergedError, Trained, Training
 from murmura.swarm.state.part import Part
-from murmura.swarm.whole_model.out_of_memory import memory_problem
+from murmura.swarm.whole_model.local_training import LocalTraining
 
 log = logging.getLogger(__name__)
 
@@ -44,12 +44,11 @@ class RoutedMode:
 
     def __init__(self, context: RunContext) -> None:
         self._context = context
-        self._training = Training(context)
+        self._local = LocalTraining(context, self._final_model)
+        self._training = Training(context, self._local)
         self._training_ended = trio.Event()
         self._holding = Holding(context)
         self._trained: Trained | None = None
-        self._problem = ""
-        """Why this node has no expert to publish. It still replicates those of others."""
         self._disk_error = ""
         """Why the trained expert is only in memory."""
         self._diverged = False
@@ -62,46 +61,52 @@ class RoutedMode:
     ) -> None:
         context = self._context
         form = None
-        self._problem = ""
+        self._local.problem = ""
         self._diverged = False
         try:
             form = await resources.compute.run_own(PayloadFormat, context.run)
         except DataError as error:
-            self._stop(str(error))
+            self._local.stop(str(error))
         async with trio.open_nursery() as nursery:
             await nursery.start(self._holding.run, resources, form.check if form else None)
             context.lifecycle.has_state(self.name, "shares the run's experts")
             task_status.started()
-            if form and context.options.train and self._trained is None:
-                await self._train(resources, form)
-                self._training_ended.set()
-            while self._trained is not None:
-                with suppress(OSError):  # `progress` reports it
-                    await context.checkpoints.with_room(self._publish)
-                await trio.sleep(_PUBLISH_S)
+            nursery.start_soon(self._keep_publishing)
+            is_due = self._trained is None or self._local.score.pending
+            if form and context.options.train and is_due:
+                await self._train_and_score(resources, form)
+
+    async def _train_and_score(self, resources: Resources, form: PayloadFormat) -> None:
+        """The expert is published meanwhile, so that a stop need not wait for its score."""
+        try:
+            await self._train(resources, form)
+            self._training_ended.set()
+            if self._trained is not None:
+                score = partial(self._training.score, self._trained, form)
+                await self._local.score.once(lambda: resources.compute.run_own(score))
+        finally:
+            self._local.release()
 
     async def _train(self, resources: Resources, form: PayloadFormat) -> None:
+        """A node that fails has no expert to publish, but still replicates those of others."""
+        local = self._local
         try:
             trained = await self._training.run(resources, form)
             await resources.codec.run_own(form.check_untrusted, trained.data)
-        except (DataError, DeviceError) as error:
-            self._stop(str(error))
         except DivergedError as error:
             self._diverged = True
-            self._stop(str(error))
+            local.stop(str(error))
         except RemoteProtocolError as error:
             self._diverged = True
-            self._stop(f"{error}; the run needs a lower learning rate")
+            local.stop(f"{error}; the run needs a lower learning rate")
         except Exception as error:
-            if (problem := memory_problem(error, "training")) is None:
+            if not (local.stop_if_unfit(error) or local.stop_if_out_of_memory(error, "training")):
                 raise
-            self._stop(problem)
         else:
             self._trained = trained
 
-    def _stop(self, problem: str) -> None:
-        self._problem = problem
-        log.error("not training: %s", problem)
+    def _final_model(self) -> str | None:
+        return self._trained.sha256 if self._trained is not None else None
 
     # --- publishing ---
 
@@ -112,6 +117,13 @@ class RoutedMode:
         if self._trained is None:
             raise NotReadyError("this node has not finished training an expert")
         return await self._holding.decide(self._card_of(self._trained), self._trained.data)
+
+    async def _keep_publishing(self) -> None:
+        await self._training_ended.wait()
+        while True:
+            with suppress(OSError):  # `progress` reports it
+                await self._context.checkpoints.with_room(self._publish)
+            await trio.sleep(_PUBLISH_S)
 
     async def _publish(self) -> None:
         """Called repeatedly, because members may return an outdated card of ours. Raises OSError."""
@@ -163,32 +175,29 @@ class RoutedMode:
         training = self._training
         replication = self._holding.replication
         own = self._holding.own
-        trains = self._context.options.train and not self._problem
-        problem = self._problem or training.divergence.problem
+        trains = self._context.options.train and not self._local.problem
         warnings: tuple[str, ...] = ()
         if replication and own and not replication.catalog.copies:
             warnings = (_NO_COPY.format(what="withdrawal" if own.is_withdrawal else "expert"),)
         if trains and own and own.is_withdrawal:
             warnings += (_WITHDRAWN,)
         unsaved = self._disk_error and _UNSAVED.format(error=self._disk_error)
-        return Progress(
+        finished = self._trained is not None and not self._unpublished
+        local = self._local.progress(training.divergence, finished=finished)
+        return replace(
+            local,
             in_run=replication is not None,
             role="trains" if trains else "stores experts",
             step=training.step,
-            steps=self._context.run.training.steps,
-            finished=self._trained is not None and not self._unpublished,
-            loss=training.throughput.loss,
-            held_out_loss=training.validation_loss,
-            samples_per_second=training.throughput.samples_per_second,
             peers=1 + (len(replication.catalog.members) if replication else 0),
             resting=not trains or training.step is None,
-            problems=tuple(filter(None, (problem, unsaved, self._holding.problem))),
-            diverged=self._diverged or training.divergence.diverged,
-            warnings=warnings,
+            problems=tuple(filter(None, (*local.problems, unsaved, self._holding.problem))),
+            diverged=self._diverged or local.diverged,
+            warnings=(*local.warnings, *warnings),
         )
 
     def detail(self) -> dict[str, Any]:
-        return {"own_data": self._training.data_report} | self._holding.detail()
+        return {"own_data": []} | self._local.detail() | self._holding.detail()
 
     def parts(self) -> Sequence[Part]:
         return self._training.parts()

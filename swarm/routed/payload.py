@@ -5,6 +5,7 @@ The run determines the size and every shape, so there is no header for a peer to
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 import numpy as np
@@ -36,7 +37,7 @@ class PayloadFormat:
         """Return adapters that change nothing."""
         return self._layout.views(torch.zeros(self._layout.elements))
 
-    def pack(self, key: Key, adapters: dict[str, Tensor]) -> bytes:
+    def pack(self, key: Key, adapters: Mapping[str, Tensor]) -> bytes:
         tensors = (key.mean, *(adapters[piece.name] for piece in self._layout.pieces))
         values = torch.cat([tensor.detach().cpu().float().flatten() for tensor in tensors])
         return values.numpy().astype(_FLOAT).tobytes()
@@ -47,7 +48,10 @@ class PayloadFormat:
 
     def unpack(self, name: str, card: Card, data: bytes) -> Expert:
         """Decode a file that has been checked."""
+        mean, adapters = self.tensors_of(data)
+        return Expert(name, adapters, Key(mean, card.prompts), (str(card.author),), card.steps)
+
+    def tensors_of(self, data: bytes) -> tuple[Tensor, dict[str, Tensor]]:
+        """Return the key's mean and the adapters of a file that has been checked."""
         values = torch.from_numpy(np.frombuffer(data, _FLOAT).astype(np.float32))
-        key = Key(values[: self._width], card.prompts)
-        adapters = values[self._width :]
-        return Expert(name, self._layout.views(adapters), key, (str(card.author),), card.steps)
+        return values[: self._width], self._layout.views(values[self._width :])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import logging
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Final, cast
@@ -13,27 +13,25 @@ from typing import Final, cast
 import torch
 import trio
 
+from murmura.protocols.answers import Answers
 from murmura.protocols.divergence import Divergence
 from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec
 from murmura.protocols.run.judging import background_of, loss_limits, result_problem
-from murmura.protocols.validation import Validation
 from murmura.swarm.data.corpus.split import Corpus, keys_digest
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.expert_library.expert import Key
 from murmura.swarm.expert_library.features import features_of, key_prompts
+from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.huggingface.network import CausalLm
 from murmura.swarm.huggingface.text_model import writer_of
 from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import TextTask, open_task
-from murmura.swarm.learner.throughput import RecentBatches
-from murmura.swarm.learner.workers.opening import open_learner
+from murmura.swarm.learner.task import TextTask
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.routed.payload import PayloadFormat
-from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
 from murmura.swarm.state.part import Part
-from murmura.swarm.whole_model.own_data import adopt_own_data
+from murmura.swarm.whole_model.local_training import LocalTraining
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote, own_note
 from murmura.swarm.whole_model.recovery import may_recover, probe_losses, recover
@@ -59,36 +57,35 @@ class Trained:
 
 
 class Training:
-    """The model is in memory only while `run` is active."""
+    """The model is in memory from `run` until `local.release`."""
 
-    def __init__(self, context: RunContext) -> None:
+    def __init__(self, context: RunContext, local: LocalTraining) -> None:
         self._context = context
         self._run = context.run
+        self._local = local
         self._own = OwnModel.of(context, _PART)
         self._note = OwnNote()
-        self._learner: Learner | None = None
+        self._resumed: Learner | None = None
+        """The model while it is trained. Before and after, its state must not be checkpointed."""
         self._unwritten: tuple[Part, ...] = ()
         self.is_stopping = False
         self.divergence = Divergence(halts=True)
         self.step: int | None = None
-        self.throughput = RecentBatches(context.run.training.batch)
-        self.validation_loss: float | None = None
-        self.data_report: list[str] = []
 
     def parts(self) -> Sequence[Part]:
-        if self._learner is None:
+        if self._resumed is None:
             return self._unwritten
-        return (self._own.part(self._learner, self._note),)
+        return (self._own.part(self._resumed, self._note),)
 
     async def run(self, resources: Resources, form: PayloadFormat) -> Trained:
         """Resume and finish the training. Raises DataError, DeviceError and DivergedError."""
         run = self._run
         compute = resources.compute
-        task = await self._context.checkpoints.with_room(self._read)
+        task = await self._local.open_task()
+        assert isinstance(task, TextTask)
         assert isinstance(task.text, Corpus)
         build = partial(
-            open_learner,
-            run,
+            self._local.build_learner,
             task,
             task.batches(0, salt=b""),
             compute.device,
@@ -96,31 +93,32 @@ class Training:
             spare_bytes=compute.spare_bytes,
             speedups=compute.speedups,
         )
-        learner = await compute.run_own(build)
+        learner = self._local.learner = await compute.run_own(build)
+        key = await compute.run_own(self._key, learner, task.text)
+        baseline = await compute.run_own(probe_losses, learner)
+        await self._resume(learner, task.text, resources)
+        best = self._context.checkpoints.best
+        if may_recover(run, best):
+            await compute.run_own(recover, run, learner, best, baseline)
+        self._resumed = learner
         try:
-            key = await compute.run_own(self._key, learner, task.text)
-            baseline = await compute.run_own(probe_losses, learner)
-            await self._resume(learner, task.text, resources)
-            best = self._context.checkpoints.best
-            if may_recover(run, best):
-                await compute.run_own(recover, run, learner, best, baseline)
-            self._learner = learner
             await self._train(learner, resources, max(baseline))
             await self._hold_if_unwritten(learner, resources)
-            return await compute.run_own(self._result, learner, key, form)
         finally:
-            self._learner = None
-            if learner.workers is not None:
-                learner.workers.close()
+            self._resumed = None
+        return await compute.run_own(self._result, learner, key, form)
 
-    async def _read(self) -> TextTask:
-        """Tokenize this member's files. Raises DataError."""
-        context = self._context
-        read = partial(open_task, self._run, path=context.options.data, kept_in=context.folder)
-        task = await trio.to_thread.run_sync(read)
-        assert isinstance(task, TextTask)
-        self.data_report = await adopt_own_data(task, context)
-        return task
+    def score(self, trained: Trained, form: PayloadFormat) -> Answers | None:
+        """Score the expert as it is published, which may be an earlier step. On the compute thread."""
+        learner = self._local.learner
+        assert learner is not None
+        _, adapters = form.tensors_of(trained.data)
+        parameters = torch.empty_like(learner.flat)
+        for name, view in learner.layout.views(parameters).items():
+            view.copy_(adapters[name])
+        training_s = self._run.training.steps * self._local.recent.seconds_per_batch
+        answers = self._local.score_answers(parameters, training_s)
+        return answers and replace(answers, step=trained.steps)
 
     async def _hold_if_unwritten(self, learner: Learner, resources: Resources) -> None:
         """Copy a final state that the disk has refused, so that the node can repeat the write."""
@@ -182,18 +180,17 @@ class Training:
                 await context.checkpoints.save_best()
                 await context.checkpoints.offer(self.parts()[0], compute, last=True)
                 raise DivergedError(divergence.problem)
-            if self._run.validates and (is_last or self.step % training.evaluate_every == 0):
-                self.validation_loss = await compute.run_own(self._validate, learner)
-                divergence.limits = loss_limits(self._run, store.history)
+            if is_last or (training.evaluate_every and self.step % training.evaluate_every == 0):
+                await self._evaluate(self.step, resources)
             await context.checkpoints.offer(self.parts()[0], compute, last=is_last)
             if is_last:
-                if problem := result_problem(self._run, store.history, self.validation_loss):
+                if problem := result_problem(self._run, store.history, self._local.validation_loss):
                     raise DivergedError(problem)
                 return
             if self.is_stopping:
                 await trio.sleep_forever()
             batch = await compute.run_own(learner.train_batch)
-            self.throughput.trained(trio.current_time(), batch.measured_loss, batch.samples)
+            self._local.trained(batch)
             if batch.measured_loss is not None:
                 context.contributions.accept(learner.trained, {context.me: batch.samples or 0})
             divergence.record(
@@ -202,27 +199,24 @@ class Training:
                 last=learner.trained >= training.steps,
             )
 
-    def _validate(self, learner: Learner) -> float:
-        """On the compute thread."""
-        loss = learner.evaluate().loss
-        part = BestPart(WHOLE_MODEL, Validation(learner.trained, loss))
-        self._context.checkpoints.best.retain_vector(part, learner.flat, learner.layout.views)
-        return loss
+    async def _evaluate(self, step: int, resources: Resources) -> None:
+        evaluate = partial(self._local.evaluate, step, writes=step > 0)
+        self._local.evaluated(await resources.compute.run_own(evaluate), step)
+        self.divergence.limits = loss_limits(self._run, self._context.checkpoints.best.history)
 
     @torch.no_grad()
     def _result(self, learner: Learner, key: Key, form: PayloadFormat) -> Trained:
         """On the compute thread. Takes the step with the lowest validation loss, if it is retained."""
         checkpoints = self._context.checkpoints
-        step = learner.trained
-        adapters = learner.layout.views(learner.flat)
-        if checkpoints.enabled and (best := checkpoints.best.history.best) and best.step < step:
+        model = StoredModel(learner.trained, learner.layout.views(learner.flat))
+        best = checkpoints.best.history.best
+        if checkpoints.enabled and best and best.step < model.step:
             try:
-                step = best.step
-                adapters = dict(checkpoints.best.load(BestPart(WHOLE_MODEL, best)))
+                model = self._local.best_model() or model
             except CheckpointRefusedError as error:
                 log.warning("publishing the last step instead of the best: %s", error)
-        data = form.pack(key, adapters)
-        return Trained(data, hashlib.sha256(data).hexdigest(), step, key.prompts)
+        data = form.pack(key, model.parameters)
+        return Trained(data, hashlib.sha256(data).hexdigest(), model.step, key.prompts)
 
 
 def _base_of(corpus: Corpus) -> bytes:

@@ -4,7 +4,8 @@
     _build_learner(task, batches, seed, wanted[, room_bytes])
     _write(path, tensors[, options], *, step, **about)
 
-Nothing in the project itself uses them.
+Subclasses also keep the attributes that are now those of `LocalTraining`. Nothing in the project
+itself uses any of this.
 """
 
 from __future__ import annotations
@@ -28,6 +29,31 @@ from murmura.swarm.resources import Resources
 
 Hook: TypeAlias = Callable[..., Any]
 _EARLIER_OPEN_ARGUMENTS: Final = 3
+_IN_LOCAL_TRAINING: Final = {
+    "_evaluation": "evaluation",
+    "_has_data": "has_data",
+    "_learner": "learner",
+    "_pace": "recent",
+    "_problem": "problem",
+    "_retain": "retain",
+    "_sample": "sample",
+    "_score": "score",
+    "_task": "task",
+}
+
+
+def keep_earlier_attributes(cls: ClassT) -> ClassT:
+    """Forward a mode's earlier attributes to its `LocalTraining`."""
+    for earlier, name in _IN_LOCAL_TRAINING.items():
+        setattr(cls, earlier, _forwarded(name))
+    return cls
+
+
+def _forwarded(name: str) -> property:
+    return property(
+        lambda mode: getattr(mode._local, name),
+        lambda mode, value: setattr(mode._local, name, value),
+    )
 
 
 def accept_earlier_hooks(cls: ClassT) -> ClassT:

@@ -1,12 +1,14 @@
 """The base of the modes `gossip` and `collective`, in which every peer has a whole model.
 
-It reads the data, claims a partition, builds or resumes the model, finds members and leaves.
+It finds members, claims a partition of the data, runs the peer and leaves. The data, the model and
+their results are in its `LocalTraining`.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar, cast
 
@@ -14,49 +16,40 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.answers import Answers
-from murmura.protocols.divergence import HALTED
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.run.data import AnyTextSpec
 from murmura.protocols.run.judging import background_of
-from murmura.protocols.schema import encode
-from murmura.protocols.shown import shown
-from murmura.protocols.validation import Validation
-from murmura.swarm.answers.final import FinalScore, whole_run_seconds
+from murmura.swarm.answers.final import whole_run_seconds
 from murmura.swarm.calls.endpoints import HEADER_BYTES, Endpoint
-from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.export.writing import write_export
-from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.hosting.speedups import Speedups
 from murmura.swarm.hosting.spool import SpooledTensors
-from murmura.swarm.learner.answering import score_answers
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.model import LocalModel
-from murmura.swarm.learner.passes import FurtherDevices
 from murmura.swarm.learner.share import DataShare, claim_of, is_loading
 from murmura.swarm.learner.task import (
     Batches,
     Evaluation,
     Task,
-    TextTask,
-    open_task,
     task_without_data,
 )
-from murmura.swarm.learner.throughput import RecentBatches
-from murmura.swarm.learner.workers.opening import idle_gpus, open_learner
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.presence import Presence
 from murmura.swarm.resources import Resources
-from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
-from murmura.swarm.state.initial import InitialState, StartMisfitError
+from murmura.swarm.state.initial import InitialState
 from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 from murmura.swarm.state.snapshot import expected_specs
-from murmura.swarm.whole_model.earlier_hooks import accept_earlier_hooks, builds_own_learner
-from murmura.swarm.whole_model.out_of_memory import LEAVE_S, memory_problem
-from murmura.swarm.whole_model.own_data import adopt_own_data
+from murmura.swarm.whole_model.earlier_hooks import (
+    accept_earlier_hooks,
+    builds_own_learner,
+    keep_earlier_attributes,
+)
+from murmura.swarm.whole_model.local_training import LocalTraining
+from murmura.swarm.whole_model.out_of_memory import LEAVE_S
 from murmura.swarm.whole_model.peer import RunBatch, WholeModelPeer
 from murmura.swarm.whole_model.setup import initial_state
 
@@ -83,6 +76,7 @@ ModelT = TypeVar("ModelT", bound=HasLearner)
 PeerT = TypeVar("PeerT", bound=WholeModelPeer[Any, Any])
 
 
+@keep_earlier_attributes
 @accept_earlier_hooks
 class WholeModelMode(Generic[ModelT, PeerT]):
     """One run on this node."""
@@ -123,24 +117,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         """When the DHT last listed each member."""
         self._looked = trio.Event()
         self._left = trio.Event()
-        self._problem = ""
-        """Why this node cannot train."""
-        self._has_data = True
-        """A node without it only fetches the final model, and members do not count on it."""
-        self._data_report: list[str] = []
-        self._pace = RecentBatches(context.run.training.batch)
-        self._evaluation: Evaluation | None = None
-        self._sample: dict[str, Any] | None = None
-        self._taught_sample: dict[str, Any] | None = None
-        """The latest generated samples, with their step."""
-        self._task: Task | None = None
-        self._learner: Learner | None = None
-        """The model that this node has built, and trains on its own batches."""
-        self._advice: tuple[str, ...] = ()
+        self._local = LocalTraining(context, self._final_model)
         self._loaded_step = 0
-        self._score = FinalScore(
-            context.run, context.folder, self._final_model, context.checkpoints.store
-        )
         self._initial: InitialState | None = None
         """The checkpoint of a run with `[start]`."""
 
@@ -156,7 +134,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         raise NotImplementedError
 
     def _release_model(self) -> None:
-        self._model = self._learner = None
+        self._model = None
+        self._local.release()
 
     def _open_peer(self, resources: Resources, model: ModelT, *, founds: bool) -> PeerT:
         raise NotImplementedError
@@ -177,19 +156,9 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self, task: Task, batches: Batches, wanted: str, spare_bytes: int | None, speedups: Speedups
     ) -> Learner:
         """On the compute thread. Raises DeviceError."""
-        learner = open_learner(
-            self._run,
-            task,
-            batches,
-            wanted,
-            seed=self._seed,
-            spare_bytes=spare_bytes,
-            speedups=speedups,
+        return self._local.build_learner(
+            task, batches, wanted, seed=self._seed, spare_bytes=spare_bytes, speedups=speedups
         )
-        if idle := idle_gpus(wanted, learner.hosted.device):
-            self._advice = (f"idle GPUs: {', '.join(idle)}; `murmura run --device all` uses them",)
-            log.warning("%s", *self._advice)
-        return learner
 
     async def _new_learner(self, task: Task, batches: Batches, resources: Resources) -> Learner:
         compute = resources.compute
@@ -202,7 +171,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         )
         return learner
 
-    async def _load_model(self, task: Task, batches: Batches, resources: Resources) -> Learner:
+    async def _load_model(self, task: Task, batches: Batches, resources: Resources) -> None:
         if builds_own_learner(type(self)._open_model):
             model = await cast("Any", self._open_model)(task, batches, resources)
             learner: Learner = model.learner
@@ -210,8 +179,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             learner = await self._new_learner(task, batches, resources)
             model = await self._open_model(learner, resources)
         self._model = model
-        self._learner = learner
-        return learner
+        self._local.learner = learner
 
     # --- running ---
 
@@ -252,8 +220,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
                 self._context.lifecycle.has_state(self.name, "has loaded the model")
                 self._claim()
                 self._tell_contacts()
-                self._score.wanted &= self._has_data
-                nursery.start_soon(self._score.run, self._score_answers)
+                self._local.score.wanted &= self._local.has_data
+                nursery.start_soon(self._local.score.run, self._score_answers)
                 task_status.started()
                 while not (self._step or self._context.has_begun()):  # members may still gather
                     self._presence.look_now()
@@ -282,53 +250,34 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     async def _prepare(self, resources: Resources, *, founds: bool) -> bool:
         """Read the data, claim a partition of it, and open the model. False on failure."""
-        resources.compute.at_close.append(self._end_workers)
+        resources.compute.at_close.append(self._local.end_workers)
         if self._model is not None:
             return True
         self._context.lifecycle.needs_state(self.name, "reading the data")
         try:
-            task = self._task = await self._context.checkpoints.with_room(self._open_task)
+            task = await self._local.open_task()
             share = self._share = DataShare(self._context.me, self._presence, task)
             if not founds:
                 with trio.move_on_after(_FIRST_LOOK_S):
                     await self._looked.wait()
             self._claim()
             self._context.lifecycle.needs_state(self.name, "loading the model")
-            learner = await self._load_model(task, share.batches(), resources)
+            await self._load_model(task, share.batches(), resources)
             self._loaded_step = self._step or 0
             if self._run.validates and self._step == self._run.first_step:
                 self._context.lifecycle.needs_state(self.name, "evaluating the initial model")
-                self._evaluated(await resources.compute.run_own(self._evaluate_initial, learner))
-        except (DataError, DeviceError, StartMisfitError) as error:
-            self._problem = f"start: {error}" if isinstance(error, StartMisfitError) else str(error)
-            log.error("not training: %s", error)
-            return False
+                self._evaluated(await resources.compute.run_own(self._local.evaluate, self._step))
         except Exception as error:
-            if not await self._stop_if_out_of_memory(error, "loading the model"):
+            if await self._stop_if_out_of_memory(error, "loading the model"):
+                self._release_model()
+            elif not self._local.stop_if_unfit(error):
                 raise
-            self._release_model()
             return False
         return True
 
-    async def _open_task(self) -> Task:
-        """Raises DataError."""
-        context = self._context
-        self._has_data = False
-        if context.feed is not None:
-            text = await context.feed.opened()
-            task: Task = await trio.to_thread.run_sync(TextTask, self._run, text)
-        else:
-            task = await trio.to_thread.run_sync(
-                lambda: open_task(self._run, path=context.options.data, kept_in=context.folder)
-            )
-        self._has_data = True
-        if self._run.has_own_data:
-            self._data_report = await adopt_own_data(task, context)
-        return task
-
     async def _prepare_without_data(self, resources: Resources) -> None:
         """Open the model once the run is over. Never returns if the node has another problem."""
-        if self._has_data or not isinstance(self._run.data, AnyTextSpec):
+        if self._local.has_data or not isinstance(self._run.data, AnyTextSpec):
             await trio.sleep_forever()
         await self._context.ended()
         self._context.lifecycle.needs_state(self.name, "fetching the final model")
@@ -336,32 +285,17 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             task = await trio.to_thread.run_sync(task_without_data, self._run)
             self._context.lifecycle.needs_state(self.name, "loading the model")
             await self._load_model(task, task.batches(0, salt=b""), resources)
-        except (DataError, DeviceError, StartMisfitError) as error:
-            self._problem = str(error)
+        except Exception as error:
+            if not self._local.stop_if_unfit(error):
+                raise
             await trio.sleep_forever()
 
     async def _stop_if_out_of_memory(self, error: Exception, activity: str = "training") -> bool:
         """Leave the run and show why, because a restart would fail again. False for other errors."""
-        problem = memory_problem(error, activity)
-        if problem is None:
+        if not self._local.stop_if_out_of_memory(error, activity):
             return False
-        self._problem = problem
         await self.drain(LEAVE_S)
         return True
-
-    def _evaluate_initial(self, learner: Learner) -> Evaluation:
-        """On the compute thread."""
-        evaluation = learner.evaluate()
-        self._retain(Validation(self._run.first_step, evaluation.loss), learner.flat)
-        return evaluation
-
-    def _retain(self, validation: Validation, parameters: Tensor) -> None:
-        """Record an evaluation, and copy its parameters (n,) if it is the best. On the compute thread."""
-        assert self._model is not None
-        views = self._model.learner.layout.views
-        self._context.checkpoints.best.retain_vector(
-            BestPart(WHOLE_MODEL, validation), parameters, views
-        )
 
     async def _begin_from_start(
         self,
@@ -410,13 +344,9 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     def _claim(self) -> None:
         if self._share is not None and not self._left.is_set():
-            self._share.claim(self._claims, self._learner, loading=self._peer is None)
+            self._share.claim(self._claims, self._local.learner, loading=self._peer is None)
 
     # --- leaving ---
-
-    def _end_workers(self) -> None:
-        if self._workers is not None:
-            self._workers.close()
 
     async def _leave_if_interrupted(self, resources: Resources) -> None:
         """Do not wait for the end of a step that the shutdown has interrupted."""
@@ -435,25 +365,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     # --- status ---
 
-    @property
-    def _workers(self) -> FurtherDevices | None:
-        return self._learner.workers if self._learner is not None else None
-
-    def _devices(self) -> list[str]:
-        """Return the devices that compute at present."""
-        own = [str(self._model.learner.flat.device)] if self._model is not None else []
-        return [*own, *(self._workers.active if self._workers else ())]
-
     def _evaluated(self, evaluation: Evaluation) -> None:
-        self._evaluation = evaluation
-        if evaluation.sample is not None:
-            self._sample = {"step": self._step, **encode(evaluation.sample)}
-            taught = evaluation.taught_sample
-            self._taught_sample = {"step": self._step, **encode(taught)} if taught else None
-            # Logs are often collected elsewhere.
-            text = "(private)" if self._run.has_own_data else shown(evaluation.sample.text)
-            loss = f" loss={evaluation.loss:.4g}" if evaluation.has_loss else ""
-            log.info("sample: step=%s%s text=%s", self._step, loss, text)
+        self._local.evaluated(evaluation, self._step)
 
     def _final_model(self) -> str | None:
         if self._model is None or self._peer is None or not self._peer.finished:
@@ -463,72 +376,44 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     async def _score_answers(self) -> Answers | None:
         peer = self._peer
         model = self._model
-        learner = self._learner
-        if not (peer and model and learner) or not isinstance(self._task, TextTask):
+        if peer is None or model is None:
             return None
         steps = self._run.training.steps - self._loaded_step
         training_s = whole_run_seconds(self._run, model.training_seconds, steps)
         answers: Answers | None = await peer.on_model(
-            score_answers,
-            self._run,
-            self._task.text,
-            learner.hosted,
-            self._result(model)[1],
-            training_s,
+            self._local.score_answers, self._result(model)[1], training_s
         )
         return answers
 
     def progress(self) -> Progress:
-        start = self._initial.problem if self._initial is not None else ""
-        divergence = (
-            self._peer.divergence.problem if self._peer is not None else "",
-            self._evaluation.problem if self._evaluation else "",
+        peer = self._peer
+        local = self._local.progress(
+            peer.divergence if peer else None, finished=peer is not None and peer.finished
         )
-        finished = self._peer is not None and self._peer.finished
-        problems = (
-            "" if finished and not self._has_data else self._problem,
-            start and f"the run's initial checkpoint: {start}",
-            *divergence,
-        )
-        halted = self._peer is not None and self._peer.divergence.halted
-        return Progress(
-            in_run=self._peer is not None and self._has_data,
-            role="trains" if self._peer is not None and not self._problem else "",
+        problems = local.problems
+        if self._initial is not None and self._initial.problem:
+            problems += (f"the run's initial checkpoint: {self._initial.problem}",)
+        return replace(
+            local,
+            in_run=peer is not None and self._local.has_data,
+            role="trains" if peer is not None and not self._local.problem else "",
             step=self._step,
-            steps=self._run.training.steps,
-            finished=finished and not self._score.pending,
-            loss=self._pace.loss,
-            held_out_loss=self._evaluation.measured_loss if self._evaluation else None,
-            answers=self._score.answers,
-            samples_per_second=self._pace.samples_per_second,
             peers=len(self._claims) + 1,
-            waiting_for=HALTED if halted else self._waiting_for(),
-            problems=tuple(filter(None, problems)),
-            diverged=any(divergence),
-            warnings=(*self._advice, *(self._workers.warnings if self._workers else ())),
+            waiting_for=local.waiting_for or self._waiting_for(),
+            problems=problems,
         )
 
     def detail(self) -> dict[str, Any]:
-        return {
-            "device": ",".join(self._devices()) or None,
-            "devices": len(self._devices()),
-            "worker_restarts": self._workers.restarts if self._workers else 0,
-            "accuracy": self._evaluation.accuracy if self._evaluation else None,
-            "sample": self._sample,
-            "taught_sample": self._taught_sample if self._sample else None,
+        return self._local.detail() | {
             "partition": self._share.partition if self._share is not None else None,
-            "data_problem": self._problem or None,
-            **({"own_data": self._data_report} if self._data_report else {}),
             "training_seconds": round(self._model.training_seconds, 4) if self._model else 0.0,
         }
 
     async def _write_best(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the model with the lowest validation loss. Raises CheckpointRefusedError."""
-        store = self._context.checkpoints.best
-        if (best := store.history.best) is None:
+        model = await trio.to_thread.run_sync(self._local.best_model)
+        if model is None:
             raise ExportRefusedError("no model has been evaluated yet")
-        parameters = await trio.to_thread.run_sync(store.load, BestPart(WHOLE_MODEL, best))
-        model = StoredModel(best.step, parameters, {"validation_loss": best.loss})
         return await self._write(path, model, options)
 
     async def _write(

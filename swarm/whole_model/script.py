@@ -86,9 +86,9 @@ class ScriptMode(WholeModelMode[ModelT, PeerT]):
 
     def detail(self) -> dict[str, Any]:
         learner = self._attached
-        ranks = self._attached.step_size.ranks
+        devices = {"device": str(learner.flat.device), "devices": learner.step_size.ranks}
         reward = {} if learner.reward is None else {"reward": learner.reward}
-        return super().detail() | {"devices": ranks} | reward
+        return super().detail() | devices | reward
 
     async def _prepare(self, resources: Resources, *, founds: bool) -> bool:
         """The script has already built the model."""

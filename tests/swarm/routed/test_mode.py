@@ -1,5 +1,6 @@
 """Experts are neither deleted, revived nor left stale by accident. Members run in virtual time."""
 
+from dataclasses import replace
 from unittest import mock
 
 import pytest
@@ -11,15 +12,24 @@ from benchmarks.week.routed.run import STEPS, setting_of
 from benchmarks.week.week import in_world
 from murmura.node.stored.members import known_members
 from murmura.protocols.amendments.amendment import Access
+from murmura.protocols.answers import Answers, Score
 from murmura.swarm.data.corpus.split import keys_digest
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.routed import training
+from murmura.swarm.whole_model.local_training import LocalTraining
 from tests.node.losses import EXPLODED, inject_loss
 
 
 @pytest.fixture(scope="module")
 def play(tmp_path_factory):
     setting = setting_of(0, tmp_path_factory.mktemp("model"))
-    return lambda script: in_world(setting, lambda w: script(Member(w, 0), Member(w, 1)))
+
+    def play(script, **training):
+        run = replace(setting.run, training=replace(setting.run.training, **training))
+        return in_world(replace(setting, run=run), lambda w: script(Member(w, 0), Member(w, 1)))
+
+    return play
 
 
 async def restart(*members):
@@ -115,3 +125,26 @@ def test_a_diverged_expert_is_not_published_even_after_a_restart(play, monkeypat
         assert ann.me in ann.experts()
 
     play(script)
+
+
+def test_the_published_step_is_scored_once_and_not_the_last_one(play, monkeypatch):
+    scored = []
+
+    def score(local, parameters, training_s):
+        scored.append(parameters.numpy().tobytes())
+        return Answers(STEPS, Score(asked=2, right=1, rows=2))
+
+    def evaluate(learner, *, writes=False):
+        return Evaluation(1.0 if 0 < learner.trained < STEPS else 2.0, None)
+
+    async def script(ann, _):
+        for _ in range(2):
+            await restart(ann)
+            card = ann.experts()[ann.me]
+            assert 0 < ann.mode.progress().answers.step == card.steps < STEPS
+        (parameters,) = scored
+        assert ann.store.path(card).read_bytes().endswith(parameters)
+
+    monkeypatch.setattr(LocalTraining, "score_answers", score)
+    monkeypatch.setattr(Learner, "evaluate", evaluate)
+    play(script, teach="skill", evaluate_every=2)

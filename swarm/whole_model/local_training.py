@@ -1,0 +1,240 @@
+"""What every node that trains a model of its own has, whatever its mode does with that model."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any
+
+import trio
+from torch import Tensor
+
+from murmura.protocols.answers import Answers
+from murmura.protocols.divergence import HALTED, Divergence
+from murmura.protocols.schema import encode
+from murmura.protocols.shown import shown
+from murmura.protocols.validation import Validation
+from murmura.swarm.answers.final import FinalScore
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.export.stored_model import StoredModel
+from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.hosting.speedups import Speedups
+from murmura.swarm.learner.answering import score_answers
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.model import TrainedBatch
+from murmura.swarm.learner.passes import FurtherDevices
+from murmura.swarm.learner.task import Batches, Evaluation, Task, TextTask, open_task
+from murmura.swarm.learner.throughput import RecentBatches
+from murmura.swarm.learner.workers.opening import idle_gpus, open_learner
+from murmura.swarm.mode import Progress, RunContext
+from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
+from murmura.swarm.state.initial import StartMisfitError
+from murmura.swarm.whole_model.out_of_memory import memory_problem
+from murmura.swarm.whole_model.own_data import adopt_own_data
+
+log = logging.getLogger(__name__)
+
+
+class LocalTraining:
+    """A node's data and model, their results, and the status fields that report them.
+
+    The mode decides when to train and to evaluate, and which parameters are the result.
+
+    Args:
+      final_model: returns a name of the final model, or None while there is none.
+    """
+
+    def __init__(
+        self, context: RunContext, final_model: Callable[[], str | None] = lambda: None
+    ) -> None:
+        self._context = context
+        self._run = context.run
+        self.task: Task | None = None
+        self.has_data = True
+        """A node without it only fetches the final model, and members do not count on it."""
+        self.learner: Learner | None = None
+        """The model in use, which the mode sets."""
+        self.problem = ""
+        """Why this node cannot train."""
+        self.recent = RecentBatches(context.run.training.batch)
+        self.evaluation: Evaluation | None = None
+        self.sample: dict[str, Any] | None = None
+        """The latest generated sample, with its step."""
+        self.score = FinalScore(context.run, context.folder, final_model, context.checkpoints.store)
+        self._taught_sample: dict[str, Any] | None = None
+        self._data_report: list[str] = []
+        self._advice: tuple[str, ...] = ()
+
+    # --- opening and closing ---
+
+    async def open_task(self) -> Task:
+        """Read the run's data. Raises DataError."""
+        self.task = await self._context.checkpoints.with_room(self._read)
+        return self.task
+
+    async def _read(self) -> Task:
+        context = self._context
+        self.has_data = False
+        if context.feed is not None:
+            text = await context.feed.opened()
+            task: Task = await trio.to_thread.run_sync(TextTask, self._run, text)
+        else:
+            task = await trio.to_thread.run_sync(
+                lambda: open_task(self._run, path=context.options.data, kept_in=context.folder)
+            )
+        self.has_data = True
+        if self._run.has_own_data:
+            self._data_report = await adopt_own_data(task, context)
+        return task
+
+    def build_learner(
+        self,
+        task: Task,
+        batches: Batches,
+        wanted: str,
+        *,
+        seed: int,
+        spare_bytes: int | None,
+        speedups: Speedups,
+    ) -> Learner:
+        """Build the model on the `wanted` devices. On the compute thread. Raises DeviceError."""
+        learner = open_learner(
+            self._run, task, batches, wanted, seed=seed, spare_bytes=spare_bytes, speedups=speedups
+        )
+        if idle := idle_gpus(wanted, learner.hosted.device):
+            self._advice = (f"idle GPUs: {', '.join(idle)}; `murmura run --device all` uses them",)
+            log.warning("%s", *self._advice)
+        return learner
+
+    def end_workers(self) -> None:
+        if self._workers is not None:
+            self._workers.close()
+
+    def release(self) -> None:
+        """Free the model's memory and devices. The results remain."""
+        self.end_workers()
+        self.learner = None
+        self._advice = ()
+
+    # --- failures ---
+
+    def stop(self, problem: str) -> None:
+        """Report why this node does not train."""
+        self.problem = problem
+        log.error("not training: %s", problem)
+
+    def stop_if_unfit(self, error: Exception) -> bool:
+        """Report unusable data, devices or starting weights. Return False for other errors."""
+        if not isinstance(error, DataError | DeviceError | StartMisfitError):
+            return False
+        self.stop(f"start: {error}" if isinstance(error, StartMisfitError) else str(error))
+        return True
+
+    def stop_if_out_of_memory(self, error: Exception, activity: str) -> bool:
+        """Report a lack of memory, which a restart would meet again. Return False for other errors."""
+        problem = memory_problem(error, activity)
+        self.problem = problem or self.problem
+        return problem is not None
+
+    # --- results ---
+
+    def trained(self, batch: TrainedBatch) -> None:
+        self.recent.trained(trio.current_time(), batch.measured_loss, batch.samples)
+
+    def evaluate(self, step: int, *, writes: bool = False) -> Evaluation:
+        """Evaluate the model as it is, and retain it if it is the best. On the compute thread."""
+        assert self.learner is not None
+        evaluation = self.learner.evaluate(writes=writes)
+        if self._run.validates:
+            self.retain(Validation(step, evaluation.loss), self.learner.flat)
+        return evaluation
+
+    def retain(self, validation: Validation, parameters: Tensor) -> None:
+        """Record a loss, and copy its parameters (n,) if it is the lowest. On the compute thread."""
+        assert self.learner is not None
+        self._context.checkpoints.best.retain_vector(
+            BestPart(WHOLE_MODEL, validation), parameters, self.learner.layout.views
+        )
+
+    def evaluated(self, evaluation: Evaluation, step: int | None) -> None:
+        """Show an evaluation and its samples in the status."""
+        self.evaluation = evaluation
+        if evaluation.sample is None:
+            return
+        self.sample = {"step": step, **encode(evaluation.sample)}
+        taught = evaluation.taught_sample
+        self._taught_sample = {"step": step, **encode(taught)} if taught else None
+        # Logs are often collected elsewhere.
+        text = "(private)" if self._run.has_own_data else shown(evaluation.sample.text)
+        loss = f" loss={evaluation.loss:.4g}" if evaluation.has_loss else ""
+        log.info("sample: step=%s%s text=%s", step, loss, text)
+
+    @property
+    def validation_loss(self) -> float | None:
+        return self.evaluation.measured_loss if self.evaluation else None
+
+    def forget_results(self) -> None:
+        """Clear the losses and samples of a model that has been replaced."""
+        self.recent.forget_losses()
+        self.evaluation = None
+        self.sample = None
+
+    def best_model(self) -> StoredModel | None:
+        """Load the model with the lowest validation loss. Blocks. Raises CheckpointRefusedError."""
+        store = self._context.checkpoints.best
+        if (best := store.history.best) is None:
+            return None
+        parameters = store.load(BestPart(WHOLE_MODEL, best))
+        return StoredModel(best.step, parameters, {"validation_loss": best.loss})
+
+    def score_answers(self, parameters: Tensor, training_s: float) -> Answers | None:
+        """Score final parameters (n,) within a share of `training_s`. On the compute thread."""
+        if self.learner is None or not isinstance(self.task, TextTask):
+            return None
+        text: Any = self.task.text
+        return score_answers(self._run, text, self.learner.hosted, parameters, training_s)
+
+    # --- status ---
+
+    def progress(self, divergence: Divergence | None, *, finished: bool) -> Progress:
+        """Return the fields that do not depend on other members.
+
+        Args:
+          divergence: the verdict on the training losses; None before training starts.
+          finished: whether the mode has its final model.
+        """
+        diverged = (
+            divergence.problem if divergence else "",
+            self.evaluation.problem if self.evaluation else "",
+        )
+        problems = ("" if finished and not self.has_data else self.problem, *diverged)
+        return Progress(
+            steps=self._run.training.steps,
+            finished=finished and not self.score.pending,
+            loss=self.recent.loss,
+            held_out_loss=self.validation_loss,
+            answers=self.score.answers,
+            samples_per_second=self.recent.samples_per_second,
+            waiting_for=HALTED if divergence and divergence.halted else None,
+            problems=tuple(dict.fromkeys(filter(None, problems))),
+            diverged=any(diverged),
+            warnings=(*self._advice, *(self._workers.warnings if self._workers else ())),
+        )
+
+    def detail(self) -> dict[str, Any]:
+        devices = [str(self.learner.flat.device)] if self.learner else []
+        devices += self._workers.active if self._workers else ()
+        return {
+            "device": ",".join(devices) or None,
+            "devices": len(devices),
+            "worker_restarts": self._workers.restarts if self._workers else 0,
+            "accuracy": self.evaluation.accuracy if self.evaluation else None,
+            "sample": self.sample,
+            "taught_sample": self._taught_sample if self.sample else None,
+            "data_problem": self.problem or None,
+            **({"own_data": self._data_report} if self._data_report else {}),
+        }
+
+    @property
+    def _workers(self) -> FurtherDevices | None:
+        return self.learner.workers if self.learner is not None else None
