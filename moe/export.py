@@ -57,9 +57,8 @@ class Export:
           ExportRefusedError, OSError
         """
         run = self.context.run
-        model = self.context.run.model
+        model = self.context.run.model.require(ByteTransformerSpec)
         spec = run.settings(MoeSpec)
-        assert isinstance(model, ByteTransformerSpec)
         trunks = await self._trunks()
         tensors = dict(self.models.tensors_of(torch.stack(trunks).mean(dim=0)))
         whole = _Whole(self.context, *await self.gossip.on_model(self.models.learner.snapshot))

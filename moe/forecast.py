@@ -11,7 +11,6 @@ from murmura.swarm.mode_info import Forecast
 from murmura.swarm.models.footprint import (
     Activations,
     Savings,
-    buffer_bytes,
     optimizer_vectors,
     whole,
 )
@@ -26,10 +25,10 @@ _EXPERT_VECTORS: Final = 4
 
 def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     """Estimate the memory of the trunk and of one expert; () if scripts define the experts."""
-    model = run.model
-    spec = run.settings(MoeSpec)
-    if not isinstance(model, ByteTransformerSpec):
+    if run.data.is_scripted:
         return ()
+    model = run.model.require(ByteTransformerSpec)
+    spec = run.settings(MoeSpec)
     moments = optimizer_vectors(run.optimizer)
     size = DTYPE_BYTES[model.dtype]
     trunk = trunk_parameters(model, spec)
@@ -50,7 +49,7 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
             activation_bytes_max=layers * per_layer,
             # The trunk computes a whole batch at once.
             trainer_bytes=int((_TRUNK_VECTORS + moments) * trunk * size)
-            + buffer_bytes(model)
+            + model.buffer_bytes
             + Activations.of(model, whole(model)).size(
                 run.training.batch * model.context, Savings()
             ),

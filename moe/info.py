@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from murmura.moe.forecast import forecast
 from murmura.protocols.moe.settings import MoeSpec
-from murmura.protocols.run import ByteTransformerSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import TextSpec
 from murmura.swarm.mode_info import Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.units import Unit
@@ -21,9 +21,9 @@ TRUNK: Final = "trunk"
 
 def checkpoint_parts(run: RunSpec) -> tuple[str, ...]:
     """Return the parts of a full checkpoint: one trunk and every expert."""
-    if not isinstance(run.model, ByteTransformerSpec):
+    if (model := run.model.layered) is None:
         return ()
-    uids = run.settings(MoeSpec).uids(run.model.layers)
+    uids = run.settings(MoeSpec).uids(model.layers)
     return (TRUNK, *(f"{EXPERT_PREFIX}{uid}" for uid in uids))
 
 
@@ -35,12 +35,9 @@ def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
 
 def check_data(run: RunSpec, path: str) -> str:
     """Read the run's text as a trainer would."""
-    from murmura.swarm.data.corpus.opening import open_text  # loads numpy
+    from murmura.swarm.kinds.opening import open_text  # loads numpy
 
-    assert isinstance(run.data, TextSpec)
-    return (
-        f"{len(open_text(run, path=path).tokens)} bytes, hash {run.data.sha256[:8]} matches the run"
-    )
+    return f"{len(open_text(run, path=path).tokens)} bytes, hash {run.data.require(TextSpec).sha256[:8]} matches the run"
 
 
 def waits_for(section: Mapping[str, Any]) -> str:

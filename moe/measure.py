@@ -26,9 +26,8 @@ def measure(run: RunSpec, path: str, seconds: float, device: str = "cpu") -> Ite
 
 def rows_per_s(run: RunSpec, seconds: float, device: str = "cpu") -> float:
     """Measure one expert's forward and backward rows per second, for `seconds` on this thread."""
-    model = run.model
+    model = run.model.require(ByteTransformerSpec)
     spec = run.settings(MoeSpec)
-    assert isinstance(model, ByteTransformerSpec)
     uid = next(iter(spec.uids(model.layers)))
     hosted = HostedModule(
         build_feed_forward(model, spec, uid, run.seed), run.optimizer, device=device
@@ -46,6 +45,10 @@ def rows_per_s(run: RunSpec, seconds: float, device: str = "cpu") -> float:
 def experts_in_a_second(run: RunSpec, rows_per_s: float) -> int:
     """Return how many experts (at least 1) can step once a second, each on its share of one batch."""
     spec = run.settings(MoeSpec)
-    assert isinstance(run.model, ByteTransformerSpec)
-    rows = run.training.batch * run.model.context * spec.k / math.prod(spec.grid)
+    rows = (
+        run.training.batch
+        * run.model.require(ByteTransformerSpec).context
+        * spec.k
+        / math.prod(spec.grid)
+    )
     return max(1, int(rows_per_s / max(1.0, rows)))

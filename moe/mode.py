@@ -13,7 +13,7 @@ import statistics
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import msgpack
 import trio
@@ -51,7 +51,7 @@ from murmura.swarm.hosting.compute import ComputeThread, torch_threads
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.model import TrainedBatch
-from murmura.swarm.learner.task import Evaluation, TextTask
+from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.presence import LOOK_UP_EVERY_S, Presence
 from murmura.swarm.resources import Resources
@@ -94,11 +94,10 @@ class MoeMode:
     batch_max = ROWS_MAX
 
     def __init__(self, context: RunContext) -> None:
-        assert isinstance(context.run.model, ByteTransformerSpec)
         self._context = context
         self._run = context.run
         self._spec = context.run.settings(MoeSpec)
-        self._model: ByteTransformerSpec = context.run.model
+        self._model = context.run.model.require(ByteTransformerSpec)
         self._grids = self._spec.grids(self._model.layers)
         self._capacity = self._spec.experts_per_node or _capacity(self._model, self._spec)
         if not context.options.host:
@@ -336,7 +335,7 @@ class MoeMode:
     async def _open_task(self, peer: ExpertPeer) -> MoeTask:
         """Without the data, wait for the end of the run, to fetch its model."""
         try:
-            text = cast("TextTask", await self._local.open_task()).text
+            text = (await self._local.open_task()).text
         except DataError as error:
             self._local.stop(str(error))
             await self._context.ended()

@@ -82,11 +82,11 @@ def experts_run(
 
 def grid_of(run: RunSpec, layer: str) -> Grid:
     """Return a layer's grid. Raises ValueError."""
-    assert isinstance(run.model, ScriptExpertsSpec)
-    sizes = run.model.layers.get(layer)
+    model = run.model.require(ScriptExpertsSpec)
+    sizes = model.layers.get(layer)
     if sizes is None:
         raise ValueError(
-            f"the run {run.name} has no layer {layer!r}, only {', '.join(run.model.layers)}"
+            f"the run {run.name} has no layer {layer!r}, only {', '.join(model.layers)}"
         )
     return Grid(layer, sizes)
 
@@ -264,9 +264,8 @@ class ScriptExpertsMode:
     batch_max = ROWS_MAX
 
     def __init__(self, context: RunContext, part: ScriptExperts) -> None:
-        assert isinstance(context.run.model, ScriptExpertsSpec)
         self._context = context
-        self._model = context.run.model
+        self._model = context.run.model.require(ScriptExpertsSpec)
         self._part = part
         part.width = self._model.width
         self._peer: ExpertPeer | None = None

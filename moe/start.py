@@ -37,9 +37,8 @@ def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
 
 def part_specs(run: RunSpec) -> dict[str, dict[str, TensorSpec]]:
     """Return the specs of the full training state of every part of a moe run."""
-    model = run.model
+    model = run.model.require(ByteTransformerSpec)
     spec = run.settings(MoeSpec)
-    assert isinstance(model, ByteTransformerSpec)
     nobody = cast("Any", None)  # never called
     trunk = _specs(run, build_remote(model, spec, run.seed, nobody))
     uids = list(spec.uids(model.layers))

@@ -46,8 +46,7 @@ class MoeTask(TextTask):
         overflows: Overflows | None = None,
     ) -> None:
         super().__init__(run, text)
-        assert isinstance(run.model, ByteTransformerSpec)
-        self._model = run.model
+        self._model = run.model.require(ByteTransformerSpec)
         self._moe = run.settings(MoeSpec)
         self._network = network
         self._failed = failed

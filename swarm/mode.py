@@ -24,6 +24,7 @@ from murmura.protocols.links import IsRelayed, nobody_is_relayed
 from murmura.protocols.ports import Directory, Host, Signer, VerifySignature
 from murmura.protocols.run import RunSpec
 from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.data.source import DataSource, LocalSource, RunData
 from murmura.swarm.files.giving import GivenFiles
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.state.best import BestStore
@@ -174,7 +175,7 @@ class RunContext:
     has_begun: Callable[[], bool] = lambda: False
     """Whether others have begun training. A node without a model must then wait for theirs."""
     feed: Feed | None = None
-    """Supplies the rows of a sharded corpus to a node that trains."""
+    """Supplies the rows of a sharded corpus to a node that trains. Modes use it through `source`."""
     name: str = ""
     """The machine's display name, if it has one."""
     excludes: Callable[[PeerID], bool] = lambda peer: False
@@ -187,6 +188,31 @@ class RunContext:
     @property
     def me(self) -> PeerID:
         return self.signer.peer_id
+
+    @property
+    def source(self) -> DataSource:
+        """Prepares the samples of coming steps. Local data is always ready."""
+        return self.feed or LocalSource(self._read_data)
+
+    async def open_data(self) -> RunData:
+        """Read and verify the run's data, waiting for disk space if necessary. Raises DataError."""
+        return await self.source.opened()
+
+    async def _read_data(self) -> RunData:
+        def read() -> RunData:
+            from murmura.swarm.kinds.opening import read_data  # loads numpy
+
+            return read_data(
+                self.run,
+                path=self.options.data,
+                kept_in=self.folder,
+                memory_max_bytes=self.options.memory_max_bytes,
+            )
+
+        # A pattern may match a whole file system, so a stopping node does not wait for the read.
+        return await self.checkpoints.with_room(
+            lambda: trio.to_thread.run_sync(read, abandon_on_cancel=True)
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -226,12 +226,11 @@ def test_few_modules_know_the_older_data_kinds() -> None:
     importers = {
         path.relative_to(ROOT).as_posix()
         for path in _modules("swarm", "moe")
-        if "legacy" not in path.parts and any(".legacy" in name for name in _imports(path))
+        if "legacy" not in path.parts
+        and any(name.startswith("swarm.data.legacy") for name in _imports(path))
     }
     assert importers == {
-        "swarm/data/corpus/opening.py",
-        "swarm/data/corpus/source.py",
-        "swarm/huggingface/opening.py",
+        "swarm/kinds/data/legacy.py",
         "swarm/learner/preview.py",
         "swarm/pipeline/trainer/data.py",
     }

@@ -14,7 +14,7 @@ from torch import Tensor
 from murmura.protocols.run import MlpSpec
 from murmura.swarm.data.samples import Samples, Split
 from murmura.swarm.gossip.table import Table
-from murmura.swarm.models.classifier import SampleShape
+from murmura.swarm.models.classifier_sizes import SampleShape
 from murmura.swarm.models.mlp import build
 
 

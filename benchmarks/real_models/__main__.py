@@ -167,8 +167,8 @@ def collective(
 
 def mean_length(run: RunSpec) -> float:
     """Return the mean number of tokens in a training sequence. The context is only their maximum."""
-    from murmura.swarm.data.corpus.opening import open_text
     from murmura.swarm.data.corpus.split import Corpus
+    from murmura.swarm.kinds.opening import open_text
 
     corpus = open_text(run)
     assert isinstance(corpus, Corpus)

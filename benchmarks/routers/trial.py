@@ -19,8 +19,8 @@ from murmura.moe.task import MoeTask
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.run import ByteTransformerSpec, RunSpec
-from murmura.swarm.data.corpus.opening import open_text
 from murmura.swarm.hosting.schedule import learning_rate
+from murmura.swarm.kinds.opening import open_text
 from murmura.swarm.learner.learner import Learner
 
 

@@ -27,7 +27,6 @@ from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.amendments.standing import Standing
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec
-from murmura.protocols.run.spec import pass_size
 from murmura.protocols.run.traits import Feature
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.state.start import parameters_file
@@ -43,7 +42,7 @@ class NewLength:
         """Raises ConfigError."""
         steps = self.amount
         if self.unit != "steps":
-            sequences, tokens = pass_size(run.data, run.model)
+            sequences, tokens = run.data.pass_size(run.model.context)
             if not tokens:
                 raise ConfigError(
                     "the size of this run's data is unknown", "use `murmura amend --steps N`"
@@ -221,14 +220,14 @@ class Drafter:
                 "each member of this run trains on its own data, which no amendment can replace",
                 "to change yours, edit the files or restart with `murmura run --data PATH`",
             )
-        if not isinstance(run.data, ExamplesSpec):
+        if not run.data.is_replaceable:
             raise ConfigError(
                 f"the data of this run, of the kind {run.data.kind!r}, cannot be replaced"
             )
-        model = run.model if isinstance(run.model, HuggingFaceSpec) else None
-        limit = request.context or int(getattr(run.model, "context", 0))
+        model = run.model.require(HuggingFaceSpec) if run.model.has_tokenizer else None
+        limit = request.context or run.model.context
         report = Report()
-        old = run.data
+        old = run.data.require(ExamplesSpec)
         try:
             found = survey(
                 replace(old, pattern=request.data),
@@ -248,7 +247,7 @@ class Drafter:
             run.validates and not len(found.corpus.validation)
         ):
             raise ConfigError(f"{request.data} has too little data for training and validation")
-        is_original = found.context == getattr(self.chain.original.model, "context", 0)
+        is_original = found.context == self.chain.original.model.context
         return replace(found.data, pattern=""), None if is_original else found.context
 
     def _changes(self, amendment: Amendment, request: Request) -> Iterator[str]:

@@ -113,8 +113,10 @@ class Store:
         write_history(checkpoints, replace(history, diverged_at=None))
 
     def _replace_text(self, run: RunSpec) -> None:
+        if (shared := run.data.shared_file) is None:
+            return
         for name, other in ((TEXT, OWN_TEXT), (OWN_TEXT, TEXT)):
-            staged = self.staged_text(getattr(run.data, "sha256", ""), own=name == OWN_TEXT)
+            staged = self.staged_text(shared.sha256, own=name == OWN_TEXT)
             if staged.exists():
                 (self.folder / other).unlink(missing_ok=True)
                 staged.replace(self.folder / name)

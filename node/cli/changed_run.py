@@ -20,7 +20,7 @@ from murmura.node.run.file import read_run_file
 from murmura.node.run.last_run import last_run_of, was_started_from
 from murmura.node.run.start import differences
 from murmura.protocols.ids import RunID
-from murmura.protocols.run import ExamplesSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown_lines
 from murmura.swarm.state.best_files import read_history
@@ -74,7 +74,7 @@ def run_file_to_use(file: Path, new: RunSpec, paths: Paths, *, start_over: bool)
     options = {
         "training.steps": f"--steps {new.training.steps}",
         "optimizer.lr": f"--lr {new.optimizer.lr:g}",
-        "data.sha256": f"--data {shlex.quote(getattr(new.data, 'pattern', ''))}",
+        "data.sha256": f"--data {shlex.quote(new.data.pattern)}",
     }
     is_same_model = new.mode == old.run.mode and all(
         key == "model.context" for key in found if key.startswith("model")
@@ -92,7 +92,7 @@ def run_file_for_text(place: str, kept: Path, paths: Paths, *, start_over: bool)
     Args:
       kept: the run file that was generated for this place, if it exists.
     """
-    from murmura.swarm.data.corpus.source import text_mismatch
+    from murmura.swarm.kinds.opening import text_mismatch
 
     original = read_run_file(kept, known=lambda _: True) if kept.exists() else None
     own = Stored.of(paths, original.run_id) if original else None
@@ -131,9 +131,7 @@ def _explain(what: str, old: Stored, paths: Paths, amend: str, edit: str) -> Non
     """Refuse if `amend` has options that make the change. Otherwise warn, as earlier releases did start over."""
     run = old.run
     resume = f"`murmura run --run {paths.kept_run(old.run.run_id)} --data OLD_DATA`"
-    can_amend = run.security.owner_key and (
-        "--data" not in amend or isinstance(run.data, ExamplesSpec)
-    )
+    can_amend = run.security.owner_key and ("--data" not in amend or run.data.is_replaceable)
     if amend and can_amend:
         if run.shares_steps and read_history(paths.run_dir(run.run_id) / FOLDER).warnings:
             amend += " --rewind best"  # the last weights are overfitted

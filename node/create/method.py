@@ -9,6 +9,7 @@ from typing import Final
 from murmura.node.create.byte_model import FLOPS_PER_CORE
 from murmura.node.modes import info_of
 from murmura.protocols.run import RunSpec
+from murmura.protocols.run.model import Transformer
 from murmura.protocols.shown import duration
 from murmura.swarm.mode_info import Machine
 from murmura.swarm.models import footprint
@@ -30,7 +31,7 @@ def with_method(
     info = info_of(run.mode)
     assert info.best_method is not None
     assert info.scaling is not None
-    assert isinstance(run.model, footprint.Transformer)
+    assert isinstance(run.model, Transformer)
     parameters = footprint.parameters_of(run.model, footprint.whole(run.model))
     flops = sample_tokens * (4 * parameters + 2 * trained_numbers(run))
     machine = Machine(flops / (cores * FLOPS_PER_CORE), 0.0, upload_bytes_s)

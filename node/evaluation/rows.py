@@ -15,12 +15,12 @@ from murmura.protocols.run import ExamplesSpec, OwnDataSpec, RunSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.run.data import LocalFiles
 from murmura.swarm.data.corpus.encoding import Encoder
-from murmura.swarm.data.corpus.opening import open_text
 from murmura.swarm.data.corpus.origins import Origins
 from murmura.swarm.data.corpus.own import tokenize_files
 from murmura.swarm.data.corpus.split import Corpus, Sequences, split_store
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.report import Report
+from murmura.swarm.kinds.opening import open_text
 
 _NEW_HINT: Final = re.compile(r"`murmura new \S+ (--(?!context)[^`>]*?)(?: > run\.toml)?`")
 

@@ -20,13 +20,14 @@ from murmura.node.run.file import options_of
 from murmura.node.run.file_places import MODEL, text_from_members
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec, ShardsSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.run.files import (
     LIST_BYTES_MAX,
     NamedFile,
     list_of,
     list_untrusted,
 )
+from murmura.protocols.run.model import ModelDirectory
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.files.sparse_model import SparseModel
@@ -88,7 +89,7 @@ class RunFiles:
         is_split = getattr(run.table, "stages", 1) > 1
         self._weights_sha256: str = getattr(run.table, "weights_sha256", "") if is_split else ""
         self._sparse: SparseModel | None = None
-        needs_shards = isinstance(run.data, ShardsSpec) and transfers.config.train
+        needs_shards = run.data.is_streamed and transfers.config.train
         self.shards = ShardSupply(transfers, run, self.end) if needs_shards else None
 
     # --- fetching ---
@@ -122,10 +123,10 @@ class RunFiles:
     async def _fetch_missing(self, codec: ComputeThread) -> None:
         self._left_bytes = self._transfers.config.fetch_max_mb * 1_000_000
         fetcher = FileFetcher(self._transfers.caller, codec)
-        model = self.run.model
-        data = self.run.data
+        model = self.run.model.directory
+        data = self.run.data.shared_file
         ours = self._folder / MODEL
-        if isinstance(model, HuggingFaceSpec) and Path(model.folder) == ours:
+        if model and Path(model.folder) == ours:
             if not ours.is_dir():
                 await self._fetch_model(fetcher, model)
             deleted = await trio.to_thread.run_sync(model_store.deleted, self._folder, model.sha256)
@@ -133,13 +134,9 @@ class RunFiles:
                 await self._get(
                     fetcher, ours / file.name, file.sha256, "model", bytes_max=file.byte_count
                 )
-        if (
-            isinstance(model, HuggingFaceSpec)
-            and await trio.Path(model.folder, PARTIAL_LIST).exists()
-        ):
+        if model and await trio.Path(model.folder, PARTIAL_LIST).exists():
             await self._obtain("model", partial(self._open_sparse, model, codec))
-        if self._text is not None and not self._text.exists():
-            assert isinstance(data, DocumentsSpec)
+        if data and self._text is not None and not self._text.exists():
             with suppress(_NotNeededError):
                 await self._get(fetcher, self._text, data.sha256, "text", bytes_max=data.bytes_max)
                 log.info("fetched the run's text from members")
@@ -173,7 +170,7 @@ class RunFiles:
         return self._sparse is not None and (self._folder / MODEL / PARTIAL_LIST).exists()
 
     async def _open_sparse(
-        self, model: HuggingFaceSpec, codec: ComputeThread, donors: Sequence[PeerID]
+        self, model: ModelDirectory, codec: ComputeThread, donors: Sequence[PeerID]
     ) -> None:
         folder = Path(model.folder)
         if not self._weights_sha256:
@@ -191,7 +188,7 @@ class RunFiles:
         await sparse.open(donors)
         self._sparse = sparse
 
-    async def _fetch_model(self, fetcher: FileFetcher, model: HuggingFaceSpec) -> None:
+    async def _fetch_model(self, fetcher: FileFetcher, model: ModelDirectory) -> None:
         link = partial(model_store.link_stored, sparse=bool(self._weights_sha256))
         if await trio.to_thread.run_sync(link, self._folder, model.sha256):
             return

@@ -17,6 +17,7 @@ from murmura.swarm.data.shards.feed import NEXT_SHARDS, Feed, in_thread
 from murmura.swarm.data.shards.opening import Opening
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode import Progress
 from murmura.swarm.whole_model.forecast import trained_numbers
 
@@ -33,12 +34,11 @@ class ShardSupply:
     """
 
     def __init__(self, transfers: Transfers, run: RunSpec, end: RunEnd) -> None:
-        assert isinstance(run.data, ShardsSpec)
         self.feed = Feed()
         self._transfers = transfers
         self._run = run
         self._end = end
-        self._exchange = shard_exchange(transfers, run.data)
+        self._exchange = shard_exchange(transfers, run.data.require(ShardsSpec))
         self._opening: Opening | None = None
         """It outlasts a restart of the training service, as the mode's model does."""
 
@@ -82,6 +82,7 @@ class ShardSupply:
 
     def _open(self, shards: tuple[NamedFile, ...]) -> Opening:
         parameters = trained_numbers(self._run) // getattr(self._run.table, "stages", 1)
+        model_kind(self._run.model).check(self._run.data)
         return Opening(
             self._run,
             shards,

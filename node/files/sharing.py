@@ -15,9 +15,9 @@ import trio
 from murmura.node.files.transfers import Transfers
 from murmura.node.run.file import options_of
 from murmura.node.run.file_places import OWN_TEXT, text_from_members, who_gets
-from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec, ShardsSpec
+from murmura.protocols.run import RunSpec, ShardsSpec
 from murmura.protocols.run.files import NamedFile, list_of
-from murmura.swarm.data.corpus.source import save_prepared
+from murmura.protocols.run.model import ModelDirectory
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.shards.exchange import Members, ShardExchange
 from murmura.swarm.data.shards.feed import in_thread
@@ -25,6 +25,7 @@ from murmura.swarm.data.shards.opening import SHARD_LIST, sources_of
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.files.sparse_model import stored_manifests
 from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.kinds.opening import save_prepared
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.model_files.folder import (
     PARTIAL_LIST,
@@ -48,14 +49,14 @@ async def share_files(transfers: Transfers, run: RunSpec, *, shards: bool = True
       shards: False if a `ShardSupply` serves them.
     """
     async with trio.open_nursery() as nursery:
-        if isinstance(run.model, HuggingFaceSpec):
-            nursery.start_soon(_repeat, partial(_offer_model, transfers, run))
-        if isinstance(run.data, DocumentsSpec):
+        if model := run.model.directory:
+            nursery.start_soon(_repeat, partial(_offer_model, transfers, run, model))
+        if text := run.data.shared_file:
             # Whether the run may name a path on this machine is checked only with `train`.
             options = replace(options_of(transfers.config), train=True)
-            nursery.start_soon(_repeat, partial(_offer_text, transfers, run, options))
-        if isinstance(run.data, ShardsSpec) and shards:
-            nursery.start_soon(_share_shards, transfers, run.data)
+            nursery.start_soon(_repeat, partial(_offer_text, transfers, run, text.sha256, options))
+        if run.data.is_streamed and shards:
+            nursery.start_soon(_share_shards, transfers, run.data.require(ShardsSpec))
 
 
 def shard_exchange(transfers: Transfers, data: ShardsSpec) -> ShardExchange:
@@ -100,10 +101,8 @@ async def _repeat(offer: Callable[[], Awaitable[None]], *, until_done: bool = Fa
         await trio.sleep(pause_s)
 
 
-async def _offer_model(transfers: Transfers, run: RunSpec) -> None:
-    model = run.model
+async def _offer_model(transfers: Transfers, run: RunSpec, model: ModelDirectory) -> None:
     given = transfers.given
-    assert isinstance(model, HuggingFaceSpec)
     folder = Path(model.folder)
     if not await trio.Path(folder).is_dir():
         return
@@ -123,23 +122,23 @@ async def _offer_model(transfers: Transfers, run: RunSpec) -> None:
         await given.offer(folder / file.name, file.sha256)
 
 
-async def _offer_text(transfers: Transfers, run: RunSpec, options: NodeOptions) -> None:
+async def _offer_text(
+    transfers: Transfers, run: RunSpec, sha256: str, options: NodeOptions
+) -> None:
     """A downloaded text is passed on. The operator's own needs consent."""
-    data = run.data
     folder = transfers.membership.folder
-    assert isinstance(data, DocumentsSpec)
-    if await transfers.given.serves(data.sha256):
+    if await transfers.given.serves(sha256):
         return
     if (download := text_from_members(run, options, folder)) is not None:
-        if download.exists() and not await transfers.given.offer(download, data.sha256):
+        if download.exists() and not await transfers.given.offer(download, sha256):
             raise DataError(f"{download} is damaged")
     elif transfers.shares_text:
         own = folder / OWN_TEXT
-        if not own.exists() or not await transfers.given.offer(own, data.sha256):
+        if not own.exists() or not await transfers.given.offer(own, sha256):
             place = transfers.data_place if options.data == str(own) else options.data
             save = partial(save_prepared, path=place, memory_max_bytes=options.memory_max_bytes)
-            await trio.to_thread.run_sync(save, data, own)
-            if not await transfers.given.offer(own, data.sha256):
+            await trio.to_thread.run_sync(save, run.data, own)
+            if not await transfers.given.offer(own, sha256):
                 raise DataError(f"{place} has changed")
         log.info("text: %s", who_gets(private=transfers.membership.run_key is not None))
 

@@ -13,8 +13,7 @@ from murmura.protocols.contributions.ledger import LedgerHistory, LedgerState
 from murmura.protocols.contributions.report import Unit
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
-from murmura.protocols.run import ExamplesSpec, OwnDataSpec, RunSpec
-from murmura.protocols.run.data import ScriptDataSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
 
 log = logging.getLogger(__name__)
@@ -57,11 +56,9 @@ def write_history(folder: Path, history: LedgerHistory) -> None:
 def unit_of(run: RunSpec) -> Unit:
     """Use only the run file, so that the counts reveal nothing about a member's data."""
     data = run.data
-    if isinstance(data, ScriptDataSpec):  # a script chooses its own batches
+    if data.is_scripted:  # a script chooses its own batches
         return Unit("steps", 1 / run.training.batch)
-    if isinstance(data, ExamplesSpec) and data.training_sequences and run.has_examples:
-        return Unit("tokens", data.training_tokens / data.training_sequences)
-    if isinstance(data, OwnDataSpec) and data.sequence_tokens:
-        return Unit("tokens", data.sequence_tokens)
-    context: int = getattr(run.model, "context", 0)
+    if run.has_examples and data.example_tokens:
+        return Unit("tokens", data.example_tokens)
+    context = run.model.context
     return Unit("tokens", context) if context > 1 else Unit()

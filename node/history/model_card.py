@@ -14,12 +14,10 @@ from murmura.node.host.files import write_atomically
 from murmura.node.run.snapshot import is_snapshot
 from murmura.protocols.answers import Answers, answers_text
 from murmura.protocols.contributions.report import Entry, summarize
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.hub import base_name_of
-from murmura.swarm.model_files.folder import has_weights
+from murmura.swarm.kinds.models.registry import model_kind
 
 _BEGIN: Final = b"<!-- murmura:begin (each export replaces this section) -->"
 _END: Final = b"<!-- murmura:end -->"
@@ -44,7 +42,7 @@ def write_credits(
     side_file = path.with_name(f"{path.name}.contributions.json")
     try:
         if path.is_dir():
-            facts |= _base_model(run)
+            facts |= model_kind(run.model).provenance()
             _write_card(path, facts)
             if (path / _ADAPTER_CONFIG).exists():
                 return list(_adapter_warnings(facts))
@@ -64,31 +62,6 @@ def _adapter_warnings(facts: Mapping[str, Any]) -> Iterator[str]:
             f"these adapters were trained on {bits}-bit weights, and other programs answer worse with"
             " them on the published ones: `murmura export PATH --merged` writes the trained model"
         )
-
-
-def _base_model(run: RunSpec) -> dict[str, Any]:
-    """A run identifies its base model by hash, so a copy from peers may have no name."""
-    if not isinstance(run.model, HuggingFaceSpec):
-        return {}
-    folder = Path(run.model.folder).resolve()
-    digest = run.model.sha256
-    if run.model.lora is None and _is_only_architecture(folder):
-        return {"from_scratch": True}
-    hub_name = base_name_of(run.model) or ""
-    name = hub_name or ("" if folder.stem == digest else folder.name)
-    return {
-        "base_hub_name": hub_name,
-        "base_name": name,
-        "base_sha256": digest,
-        "base_bits": run.model.base_bits if run.model.is_quantized else None,
-    }
-
-
-def _is_only_architecture(folder: Path) -> bool:
-    try:
-        return not has_weights(folder)
-    except (DataError, OSError):
-        return False
 
 
 def _write_card(folder: Path, facts: Mapping[str, Any]) -> None:

@@ -10,7 +10,7 @@ from murmura.node.host.logs import DISPLAY
 from murmura.node.modes import info_of
 from murmura.node.participation.participation import Participation
 from murmura.node.run.choice import Choice
-from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec, ShardsSpec
+from murmura.protocols.run import RunSpec
 
 log = logging.getLogger(__name__)
 
@@ -42,9 +42,9 @@ def what_leaves(run: RunSpec, config: NodeConfig, place: str, *, private: bool) 
 
 def _items(run: RunSpec, config: NodeConfig, place: str, *, private: bool) -> Iterator[str]:
     data = place or ("your data" if run.has_own_data else "the run's data")
-    if isinstance(run.data, DocumentsSpec | ShardsSpec) and (private or config.share_text):
+    if run.data.is_shareable and (private or config.share_text):
         yield f"the full text of {data}"
-    elif isinstance(run.data, DocumentsSpec) and not place:
+    elif run.data.shared_file and not place:
         yield "the text that it downloads from members"
     if config.train:
         yield f"{info_of(run.mode).sends}, which can reveal the content of {data}"
@@ -52,7 +52,7 @@ def _items(run: RunSpec, config: NodeConfig, place: str, *, private: bool) -> It
         yield "the weights that it holds, and their results"
     else:
         yield "the run file and relayed traffic"
-    if isinstance(run.model, HuggingFaceSpec):
+    if run.model.directory:
         yield "the files of the base model"
 
 
@@ -62,7 +62,7 @@ def stop_warning(participation: Participation) -> str:
     It precedes the last checkpoint, so it must not touch the corpus, whose disk may have failed.
     """
     run = participation.membership.spec
-    if run is None or not isinstance(run.data, ShardsSpec) or run.data.hub:
+    if run is None or not (run.data.is_streamed and run.data.needs_copy):
         return ""
     step = participation.progress().step or participation.checkpoints.status()["version"] or 0
     if not (

@@ -19,7 +19,6 @@ from murmura.node.participation.participation import Participation
 from murmura.node.run.join_command import JoinCommand
 from murmura.protocols.answers import answers_text
 from murmura.protocols.lifecycle import LifecycleState
-from murmura.protocols.run import ChatsSpec, ExamplesSpec, HuggingFaceSpec, OwnDataSpec, RunSpec
 from murmura.protocols.shown import duration, shown
 from murmura.swarm.mode import Progress
 
@@ -94,12 +93,6 @@ def end_lines(
     )
 
 
-def has_chat_format(run: RunSpec) -> bool:
-    """Tell whether the run's model is to be used with `murmura chat`."""
-    chat = run.data.chat if isinstance(run.data, ExamplesSpec | OwnDataSpec) else None
-    return isinstance(run.data, ChatsSpec) or (chat is not None and chat.template != "bare")
-
-
 def first_lines(join: JoinCommand) -> Iterator[str]:
     """Yield the hints shown at startup."""
     if join.note:
@@ -146,10 +139,8 @@ async def show(participation: Participation) -> None:
         if progress.finished:
             usage = machine.usage.cpu_seconds if machine.usage is not None else None
             took_s = trio.current_time() - machine.started_s
-            suffix = (
-                "-tuned" if isinstance(participation.run.model, HuggingFaceSpec) else ".safetensors"
-            )
-            chats = has_chat_format(participation.run)
+            suffix = "-tuned" if participation.run.model.directory else ".safetensors"
+            chats = participation.run.data.has_roles
             _say(
                 end_lines(
                     progress, participation.run.name, took_s, usage, suffix=suffix, chats=chats

@@ -67,9 +67,8 @@ def measure(config: NodeConfig, seconds: float, say: Callable[[str], None]) -> R
 def _measure(
     run: RunSpec, device: str, machine: Machine, seconds: float, say: Callable[[str], None]
 ) -> Report:
-    model = run.model
+    model = run.model.require(HuggingFaceSpec)
     (part,) = forecasts(run)
-    assert isinstance(model, HuggingFaceSpec)
     say(f"training {model.parameters / 1e6:,.1f}M parameters on {devices.describe_device(device)}")
     task = random_task(run, [model.context] * 4 * run.training.batch)
     batches = task.batches(0, salt=b"")

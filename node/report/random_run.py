@@ -58,9 +58,10 @@ def fitting_run(folder: Path, machine: Machine) -> RunSpec:
 
 def random_task(run: RunSpec, lengths: Sequence[int]) -> TextTask:
     """Return the run's task on examples of these lengths."""
-    assert isinstance(run.model, HuggingFaceSpec)
     rng = np.random.default_rng(run.seed)
-    tokens = rng.integers(run.model.vocabulary, size=sum(lengths), dtype=np.int32)
+    tokens = rng.integers(
+        run.model.require(HuggingFaceSpec).vocabulary, size=sum(lengths), dtype=np.int32
+    )
     ends = zip(accumulate(lengths), lengths, strict=True)
     entries = [Entry(end - length, length, 0, True, False) for end, length in ends]
     sequences = np.rec.fromrecords(entries, formats="i8,i8,i8,?,?", names=Entry._fields)
@@ -69,9 +70,8 @@ def random_task(run: RunSpec, lengths: Sequence[int]) -> TextTask:
 
 def _need(run: RunSpec, machine: Machine) -> Machine:
     """The plain loop takes a whole batch at once."""
-    model = run.model
+    model = run.model.require(HuggingFaceSpec)
     (part,) = forecasts(run)
-    assert isinstance(model, HuggingFaceSpec)
     least = least_need(run, part, machine)
     batch = Activations.of(model, whole(model)).size(run.training.batch * model.context, Savings())
     if machine.gpu_bytes:  # the host has the reference model and its gradient

@@ -23,10 +23,9 @@ from murmura.protocols import run as run_specs
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
 from murmura.protocols.invite import InviteError, invite_from_text
-from murmura.protocols.run import RunSpec, ShardsSpec, TextSpec, run_from_canonical_bytes_untrusted
+from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.data.errors import DataError, DataMismatchError
-from murmura.swarm.data.legacy.documents import read_documents
 from murmura.swarm.data.places import beside, is_within
 from murmura.swarm.hosting.device_names import MPS, names_several
 from murmura.swarm.mode_info import NodeOptions
@@ -204,10 +203,10 @@ def refused_pattern(spec: RunSpec, node_options: NodeOptions) -> str | None:
 
     Whether a node trains reveals whether a guessed hash was right, so a run could probe any file.
     """
-    pattern = getattr(spec.data, "pattern", None)
-    if pattern is None or node_options.data or not node_options.train:
+    pattern = spec.data.pattern
+    if not spec.data.needs_copy or node_options.data or not node_options.train:
         return None
-    if isinstance(spec.data, ShardsSpec):  # it names no path, and is fetched during training
+    if spec.data.is_streamed:  # it names no path, and is fetched during training
         return None
     if not pattern and spec.has_own_data:
         return (
@@ -234,7 +233,7 @@ def check_node_options(spec: RunSpec, node_options: NodeOptions) -> None:
         raise ConfigError(
             f"the mode {spec.mode} runs only on the CPU", "use `murmura run --device cpu`"
         )
-    if node_options.device == MPS and getattr(spec.model, "dtype", "") == "float64":
+    if node_options.device == MPS and spec.model.dtype == "float64":
         raise ConfigError(
             "this run computes in float64, which mps lacks", "use `murmura run --device cpu`"
         )
@@ -262,20 +261,8 @@ def check_data(spec: RunSpec, path: str) -> str:
     try:
         return info_of(spec.mode).check_data(spec, path)
     except DataMismatchError as error:
-        raise ConfigError(str(error), _missing_kind(spec, error)) from error
+        from murmura.swarm.kinds.data.registry import data_kind  # loads numpy
+
+        raise ConfigError(str(error), data_kind(spec.data).mismatch_hint(error.where)) from error
     except DataError as error:
         raise ConfigError(str(error)) from error
-
-
-def _missing_kind(spec: RunSpec, error: DataMismatchError) -> str:
-    """Return a hint if the hash was copied from `murmura config data` without the `kind` line."""
-    data = spec.data
-    if not isinstance(data, TextSpec) or data.kind != "text" or "{stdlib}" in error.where:
-        return ""
-    try:
-        found = read_documents(error.where, bytes_max=data.bytes_max)
-    except DataError:
-        return ""
-    if found.sha256 != data.sha256:
-        return ""
-    return 'the hash is that of documents: write kind = "documents" below [data], too'

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from murmura.node.run.file import refused_pattern
-from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.model_files.folder import folder_of
 
@@ -30,21 +30,15 @@ def with_model_folder(run: RunSpec, chosen: str, folder: Path) -> RunSpec:
       chosen: the setting `model`.
       folder: the run's directory, private to this node.
     """
-    model = run.model
-    if not isinstance(model, HuggingFaceSpec):
-        return run
     here = folder / MODEL
-    place = chosen or model.folder or str(here)
+    place = chosen or run.model.folder or str(here)
     place = str(folder_of(Path(place).expanduser()))
-    return dataclasses.replace(run, model=dataclasses.replace(model, folder=place))
+    return dataclasses.replace(run, model=run.model.located_at(place))
 
 
 def text_from_members(run: RunSpec, node_options: NodeOptions, folder: Path) -> Path | None:
-    """Return the path for text downloaded from members; None if this node has its own or needs none.
-
-    Only `documents` are transferred, since their hash covers the text alone.
-    """
-    if not isinstance(run.data, DocumentsSpec) or refused_pattern(run, node_options) is None:
+    """Return the path for text downloaded from members; None if this node has its own or needs none."""
+    if run.data.shared_file is None or refused_pattern(run, node_options) is None:
         return None
     return folder / TEXT
 
@@ -60,7 +54,7 @@ def remember_model_folder(run: RunSpec, folder: Path) -> None:
     """Link to the model directory, so that the next start finds it without a flag."""
     model = run.model
     here = folder / MODEL
-    if not isinstance(model, HuggingFaceSpec) or not model.folder:
+    if not model.folder:
         return
     place = Path(model.folder).absolute()
     if place == here or (here.exists() and not here.is_symlink()):

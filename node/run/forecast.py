@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
-from pathlib import Path
 from typing import Any, Final
 
 from murmura.node.errors import ConfigError
@@ -12,18 +10,14 @@ from murmura.node.host.config import NodeConfig
 from murmura.node.host.container import memory_limit_bytes
 from murmura.node.host.gpu_memory import device_count, gpu_memory_bytes
 from murmura.node.modes import info_of
-from murmura.protocols.frames import DTYPE_BYTES
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
-from murmura.protocols.run.model import InstalledModelSpec
-from murmura.swarm.data.errors import DataError
+from murmura.protocols.run import RunSpec
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import Forecast
-from murmura.swarm.model_files.folder import weight_files
 from murmura.swarm.system.readings import available_memory_bytes, total_memory_bytes
 
 PROGRAM_BYTES: Final = 500 << 20
 """The memory of a node with torch, p2pd and the DHT, before it has a model."""
 _CHILDREN_BYTES: Final = 150 << 20
-_TRANSFORMERS_BYTES: Final = 300 << 20
 _SMALL_BYTES: Final = 128 << 20
 """A smaller part is never the reason that a node does not fit."""
 _USABLE_SHARE: Final = 0.85
@@ -57,22 +51,12 @@ def usable_machine(config: NodeConfig) -> Machine:
 
 def forecasts(spec: RunSpec) -> tuple[Forecast, ...]:
     """Return each model part's memory forecast; () if that would require building the model."""
-    return info_of(spec.mode).forecast(_as_stored(spec))
-
-
-def _as_stored(spec: RunSpec) -> RunSpec:
-    """Runs without `base_bits` also keep a 16-bit base in 16 bits. The size of its files shows it."""
-    model = spec.model
-    if isinstance(model, HuggingFaceSpec) and model.lora and model.base_bits == 32 and model.folder:
-        with suppress(OSError, DataError):
-            files = weight_files(Path(model.folder).expanduser(), model.files, partial=True)
-            if 0 < sum(file.stat().st_size for file in files) < 2.1 * model.parameters:
-                return replace(spec, model=replace(model, base_bits=16))
-    return spec
+    stored = replace(spec, model=model_kind(spec.model).as_stored())
+    return info_of(spec.mode).forecast(stored)
 
 
 def program_bytes(spec: RunSpec) -> int:
-    return PROGRAM_BYTES + _TRANSFORMERS_BYTES * isinstance(spec.model, HuggingFaceSpec)
+    return PROGRAM_BYTES + model_kind(spec.model).library_bytes
 
 
 def least_need(spec: RunSpec, part: Forecast, machine: Machine) -> Machine:
@@ -164,9 +148,8 @@ def too_large_part(spec: RunSpec, config: NodeConfig) -> str:
 
 def _check_batch(spec: RunSpec, config: NodeConfig, machine: Machine) -> None:
     """Raise ConfigError if this node is to train and cannot hold a step's data."""
-    need = max((part.trainer_bytes for part in forecasts(spec)), default=0)
-    if isinstance(model := spec.model, InstalledModelSpec):  # at least one layer's output
-        need = spec.training.batch * model.context * model.width * DTYPE_BYTES[model.dtype]
+    least = model_kind(spec.model).batch_bytes_min(spec.training.batch)
+    need = max((part.trainer_bytes for part in forecasts(spec)), default=least)
     room = max(_SMALL_BYTES, machine.host_bytes - program_bytes(spec), machine.gpu_bytes)
     if config.train and need > room:
         raise ConfigError(

@@ -29,6 +29,6 @@ def _unused(run: RunSpec) -> UnusedSettings:
         yield "optimizer", ("decay_share",), 'without schedule = "wsd"'
     if not run.security.verify:
         yield "security", ("validators", "probation"), "without verify = true"
-    if getattr(run.data, "partition", "") == "iid":
+    if run.data.partition == "iid":
         yield "data", ("alpha",), 'without partition = "dirichlet"'
     yield from info_of(run.mode).unused_settings(run)

@@ -12,7 +12,7 @@ from typing import Final
 from murmura.node.host.config import NodeConfig
 from murmura.node.run.file_places import TEXT, who_gets
 from murmura.node.run.membership import Membership
-from murmura.protocols.run import DocumentsSpec, ExamplesSpec, RunSpec, ShardsSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import shown
 from murmura.swarm.data.examples.hub import SNAPSHOT
 from murmura.swarm.data.places import is_within
@@ -48,10 +48,10 @@ def join_command(membership: Membership, config: NodeConfig, place: str) -> Join
             _OWN_DATA,
             f"your data stays on this machine: each member replaces {_OWN_DATA} with the path of its own",
         )
-    can_share = isinstance(run.data, DocumentsSpec | ShardsSpec)
+    can_share = run.data.is_shareable
     if can_share and _is_served(membership, config, place):
         return JoinCommand(note=who_gets(private=private))
-    is_part = any(getattr(run.data, key, "") for key in ("subset", "train_split"))
+    is_part = bool(run.data.subset or run.data.train_split)
     word = _shell_word(place, is_part=is_part) or "PATH"
     note = f"this node does not share the run's data: each member needs a copy, and replaces {word} with its path"
     if can_share and _has_data(config, place):
@@ -62,13 +62,9 @@ def join_command(membership: Membership, config: NodeConfig, place: str) -> Join
 
 
 def _names_data(run: RunSpec) -> bool:
-    """Every node has the standard library, but the pattern of `examples` is never sent."""
-    if isinstance(run.data, ShardsSpec):
-        return not run.data.hub
-    pattern = getattr(run.data, "pattern", None)
-    if pattern is None:
-        return False
-    return run.has_own_data or isinstance(run.data, ExamplesSpec) or not is_within(pattern, ())
+    """Every node has the standard library, but a local pattern is never sent."""
+    data = run.data
+    return data.needs_copy and ("pattern" in data.LOCAL or not is_within(data.pattern, ()))
 
 
 def _is_served(membership: Membership, config: NodeConfig, place: str) -> bool:

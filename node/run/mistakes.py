@@ -11,14 +11,10 @@ from typing import Any, Final, cast
 
 from murmura.node.errors import ConfigError
 from murmura.node.host.coercion import corrected, value_at
-from murmura.protocols.run import DataSpec, DocumentsSpec, ExamplesSpec, RunSpec, TextSpec
+from murmura.protocols.run import DataSpec, RunSpec
 from murmura.protocols.run.tables import TABLES
 from murmura.protocols.schema import SchemaError, decode
-from murmura.swarm.data.corpus.source import plain_text_hash
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.examples.report import Report
-from murmura.swarm.data.legacy.documents import read_documents
-from murmura.swarm.data.legacy.text import read_text
 from murmura.swarm.data.places import beside
 
 _PRINTS_TABLE: Final = "`murmura config data PATH --kind examples` prints the table"
@@ -98,6 +94,8 @@ def _tables() -> dict[str, tuple[Any, ...]]:
 
 def _hash_line(table: dict[str, Any], folder: Path | None) -> str:
     """Read the data that a table names, and return the lines that the table lacks."""
+    from murmura.swarm.kinds.data.registry import data_kind  # loads numpy
+
     pattern = table.get("pattern")
     if not isinstance(pattern, str):
         return _PRINTS_TABLE
@@ -106,19 +104,10 @@ def _hash_line(table: dict[str, Any], folder: Path | None) -> str:
         return "`murmura new PATH --model MODEL` writes the whole table"
     try:
         spec = decode(cast("Any", DataSpec), table | {"kind": kind, "sha256": "0" * 64})
-        sha256 = _hash_of(spec, beside(pattern, folder) or pattern)
+        sha256 = data_kind(spec).survey(beside(pattern, folder) or pattern)
     except (SchemaError, DataError):
         return _PRINTS_TABLE
     lines = [] if "kind" in table or kind == "text" else [f'kind = "{kind}"']
     return "\n  ".join(
         ["to use the current data, write below [data]:", *lines, f'sha256 = "{sha256}"']
     )
-
-
-def _hash_of(spec: TextSpec, place: str) -> str:
-    if isinstance(spec, ExamplesSpec):
-        return plain_text_hash(spec, place, Report())
-    if isinstance(spec, DocumentsSpec):
-        options: dict[str, Any] = {"encoding": spec.encoding, "column": spec.column}
-        return read_documents(place, bytes_max=spec.bytes_max, **options).sha256
-    return read_text(place, bytes_max=spec.bytes_max).sha256

@@ -12,7 +12,7 @@ from murmura.node.modes import MODES
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.single_file import ExportError, load_model, read_export
 from murmura.swarm.inference.text_model import TextModel
-from murmura.swarm.kinds.models.registry import UnknownModelError
+from murmura.swarm.kinds.models.base import UnknownModelError
 from murmura.swarm.model_files.folder import is_gguf
 
 if TYPE_CHECKING:

@@ -46,9 +46,9 @@ def reading_options(config: NodeConfig, run: RunSpec | None = None) -> LocalFile
 def with_own_files(run: RunSpec, config: NodeConfig, folder: Path) -> RunSpec:
     """Return the run with this member's files, and store them for later. Raises NodeError."""
     files = reading_options(config, run)
-    data = run.data
-    if not isinstance(data, OwnDataSpec) or not (place := data_place(config) or data.pattern):
+    if not run.has_own_data or not (place := data_place(config) or run.data.pattern):
         return run
+    data = run.data.require(OwnDataSpec)
     place = str(Path(place).expanduser().absolute())
     stored = _stored(folder)
     has_run_file = bool(config.run) and Path(config.run).name != KEPT_RUN
@@ -63,8 +63,7 @@ def with_own_files(run: RunSpec, config: NodeConfig, folder: Path) -> RunSpec:
 
 def with_stored_files(run: RunSpec, folder: Path) -> RunSpec:
     """Return the run with the files of the node's last start."""
-    assert isinstance(run.data, OwnDataSpec)
-    return replace(run, data=replace(run.data, **_keys(_stored(folder))))
+    return replace(run, data=replace(run.data.require(OwnDataSpec), **_keys(_stored(folder))))
 
 
 def stored_place(folder: Path) -> str:

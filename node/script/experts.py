@@ -148,7 +148,6 @@ class RemoteMixtureOfExperts(moe_layer.RemoteMixtureOfExperts):
         wait_s: float = WAIT_S,
     ) -> None:
         run = _run_of(swarm)
-        assert isinstance(run.model, ScriptExpertsSpec)
         try:
             grid = grid_of(run, name)
         except ValueError as error:
@@ -162,7 +161,7 @@ class RemoteMixtureOfExperts(moe_layer.RemoteMixtureOfExperts):
         super().__init__(
             network,
             grid,
-            run.model.width,
+            run.model.require(ScriptExpertsSpec).width,
             k=k,
             k_min=k_min,
             route=route,
@@ -205,9 +204,9 @@ def _wait_for_experts(part: ScriptExperts, grid: Grid, count: int, wait_s: float
 
 
 def _check_shapes(part: ScriptExperts, run: RunSpec) -> None:
-    assert isinstance(run.model, ScriptExpertsSpec)
+    model = run.model.require(ScriptExpertsSpec)
     for uid, expert in part.hosted.items():
-        if expert.out_row != (run.model.width,) or expert.dtype != run.model.dtype:
+        if expert.out_row != (model.width,) or expert.dtype != model.dtype:
             raise NodeError(
-                f"expert {uid} returns rows of {list(expert.out_row)} {expert.dtype}, but the run {run.name} expects [{run.model.width}] {run.model.dtype}"
+                f"expert {uid} returns rows of {list(expert.out_row)} {expert.dtype}, but the run {run.name} expects [{model.width}] {model.dtype}"
             )

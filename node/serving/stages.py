@@ -14,13 +14,12 @@ from murmura.node.control.client import open_control
 from murmura.node.errors import ControlError, NodeError, NotRunningError
 from murmura.node.host.paths import Paths
 from murmura.protocols.frames import unpack_untrusted
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
-from murmura.protocols.run.model import LayeredModelSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.run.spec import run_from_plain
 from murmura.protocols.staged_inference.calls import CHUNK_TOKENS
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.staged_inference.client import Prediction
-from murmura.swarm.staged_inference.models import context_of, vocabulary_of
 
 _SILENCE_S: Final = 30.0
 
@@ -53,11 +52,13 @@ def open_stages(paths: Paths) -> Stages | None:
     if found is None:
         return None
     run = run_from_plain(unpack_untrusted(found["run"]))
-    if isinstance(run.model, HuggingFaceSpec):
-        run = dataclasses.replace(run, model=dataclasses.replace(run.model, folder=found["folder"]))
-    assert isinstance(run.model, LayeredModelSpec)
+    model = run.model.located_at(found["folder"]).layered
+    assert model is not None
+    run = dataclasses.replace(run, model=model)
     try:
-        return Stages(paths, run, context_of(run.model), vocabulary_of(run.model), found["step"])
+        return Stages(
+            paths, run, model_kind(model).session_context(), model.vocabulary, found["step"]
+        )
     except DataError as error:
         raise NodeError(str(error)) from error
 

@@ -18,7 +18,7 @@ from murmura.node.services import Service
 from murmura.node.training.context import context_of
 from murmura.node.training.helping import Helper
 from murmura.node.training.service import TrainingService, files_of
-from murmura.protocols.run import ScriptExpertsSpec
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode import Judging, RemembersJudges
 
 log = logging.getLogger(__name__)
@@ -29,11 +29,8 @@ def build_services(participation: Participation) -> Iterable[Service]:
     machine = participation.machine
     if not (machine.config.host or machine.config.train):
         return (Helper(machine, participation.membership, participation.caller),)
-    if isinstance(participation.run.model, ScriptExpertsSpec):
-        raise NodeError(
-            f"the experts of the run {participation.run.name} live in scripts, and a daemon has no code for them",
-            "a script takes part with murmura.join(invite), see `murmura help tutorial-moe`",
-        )
+    if refusal := model_kind(participation.run.model).daemon_refusal(participation.run.name):
+        raise NodeError(*refusal)
     folder = participation.membership.folder
     run = participation.local_run()
     remember_model_folder(run, folder)

@@ -41,11 +41,7 @@ from murmura.node.services import Generating
 from murmura.node.training.mode_duty import DutyService
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.run import (
-    HuggingFaceSpec,
-    OwnDataSpec,
     RunSpec,
-    ScriptDataSpec,
-    TextSpec,
 )
 from murmura.protocols.run.judging import loss_limits, result_problem
 from murmura.protocols.validation import best_model_warnings
@@ -139,7 +135,7 @@ class TrainingService:
             )
             task_status.started()
             task_status = trio.TASK_STATUS_IGNORED
-            if not isinstance(participation.run.data, TextSpec | OwnDataSpec):
+            if not participation.run.data.is_text:
                 await trio.sleep_forever()  # a classifier's shape depends on its data
             await self._files.end.wait()
             self._refused = ""
@@ -272,7 +268,7 @@ class TrainingService:
         """A diverged run is not finished, except for a script, whose loop would never end."""
         history = self._participation.checkpoints.best.history
         run = self._participation.run
-        if not progress.finished or isinstance(run.data, ScriptDataSpec):
+        if not progress.finished or run.data.is_scripted:
             return progress
         problems = progress.problems
         if not progress.diverged:
@@ -339,8 +335,7 @@ class TrainingService:
             [] if progress.finished else ["the run has not finished: this is not the final model"]
         )
         run = self._files.run
-        model = run.model
-        lacks_base = self._files.is_partial and isinstance(model, HuggingFaceSpec) and model.lora
+        lacks_base = self._files.is_partial and run.model.lora
         try:
             if is_gguf(path):  # refuse before minutes of downloading
                 await trio.to_thread.run_sync(_check_gguf, path, run)

@@ -8,7 +8,7 @@ from typing import Annotated, Final
 
 from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.ids import PeerID
-from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec, StartSpec
+from murmura.protocols.run import ExamplesSpec, RunSpec, StartSpec
 from murmura.protocols.schema import Natural, Range, SchemaError, Size
 
 Digest = Annotated[bytes, Size(32, 32)]
@@ -56,18 +56,16 @@ class Phase:
 
     def applied_to(self, run: RunSpec) -> RunSpec:
         """Return the original run with these settings. Raises SchemaError."""
-        if run.data.kind == "script":
+        if run.data.is_scripted:
             raise SchemaError("training", "a script sets its own length, learning rate and data")
         if run.shares_steps != (self.step is not None):
             raise SchemaError("step", f"does not suit the mode {run.mode}")
-        if self.data is not None and not isinstance(run.data, ExamplesSpec):
+        if self.data is not None and not run.data.is_replaceable:
             raise SchemaError("data", f"cannot replace data of the kind {run.data.kind!r}")
         model = run.model
         start = run.start if self.step is None else None
         if self.context is not None:
-            if not isinstance(model, HuggingFaceSpec):
-                raise SchemaError("context", "is part of a built-in model, and cannot change")
-            model = replace(model, context=self.context)
+            model = model.with_context(self.context)
         if self.step:
             start = StartSpec(run=str(run.run_id), step=self.step, sha256=self.weights)
         lr_min = run.optimizer.lr_min * (self.lr / run.optimizer.lr)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from murmura.protocols.run.data import DataSettings
 from murmura.protocols.schema import SchemaError
 
 FEATURES: Final = {
@@ -43,6 +44,16 @@ EXCLUSIONS: Final = {
     ("mean", "verified"): 'only `aggregate = "clip"` bounds a false update until it is detected',
 }
 """The reason for each pair. An error names the key of the first feature."""
+
+
+def data_features(data: DataSettings) -> dict[str, str]:
+    """Return the features that follow from a run's data, each with its key."""
+    features = {
+        "own": data.is_private,
+        "script": data.is_scripted,
+        "unordered": not (data.is_ordered or data.is_scripted),
+    }
+    return {feature: "data.kind" for feature, is_present in features.items() if is_present}
 
 
 def refuse_excluded(present: Mapping[str, str]) -> None:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, fields, replace
 from typing import Annotated, ClassVar, Final, Literal
 
 from murmura.protocols.averaging.settings import AveragingSpec
-from murmura.protocols.collective.exclusions import refuse_excluded
+from murmura.protocols.collective.exclusions import data_features, refuse_excluded
 from murmura.protocols.collective.recipe import RECIPES, Budget
 from murmura.protocols.collective.traits import PLUG_IN, TRAITS, MethodTraits
 from murmura.protocols.run import RunSpec
@@ -162,18 +162,16 @@ class CollectiveSpec:
         combinations.
         """
         check_learns(run)
-        if getattr(run.model, "dtype", "float32") != "float32":
+        if run.model.dtype != "float32":
             raise SchemaError("model.dtype", "must be float32 in a run of mode collective")
-        if getattr(run.model, "norm", False):
+        if run.model.norm:
             raise SchemaError(
                 "model.norm",
                 "has running statistics, which are not averaged: a run of mode collective has none",
             )
         own = {name: f"collective.{key}" for name, key in self._features().items()}
-        is_named = run.data.kind in ("examples", "shards", "own", "script")
-        kind = run.data.kind if is_named else "unordered"
         verified = {"verified": "security.verify"} if run.security.verify else {}
-        refuse_excluded(own | verified | {kind: "data.kind"})
+        refuse_excluded(own | verified | data_features(run.data))
         self._check_limits(run)
 
     def _features(self) -> dict[str, str]:

@@ -9,7 +9,7 @@ from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.moe.uid import DIMENSIONS_MAX, ExpertUID, Grid
-from murmura.protocols.run import ByteTransformerSpec, RunSpec, ScriptExpertsSpec, TextSpec
+from murmura.protocols.run import ByteTransformerSpec, RunSpec, ScriptExpertsSpec
 from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
 from murmura.protocols.schema import Fraction, Natural, Range, SchemaError, Size
 
@@ -131,7 +131,7 @@ class MoeSpec:
         if isinstance(run.model, ScriptExpertsSpec):
             _check_script(run, run.model)
             return
-        if not isinstance(run.model, ByteTransformerSpec) or not isinstance(run.data, TextSpec):
+        if not isinstance(run.model, ByteTransformerSpec) or not run.data.is_text:
             raise SchemaError("model.kind", "a moe run trains a byte-transformer on text")
         if run.model.link is not None:
             raise SchemaError("model.link", "applies only to pipelines")
@@ -168,7 +168,7 @@ def _check_script(run: RunSpec, model: ScriptExpertsSpec) -> None:
         raise SchemaError(
             "start", "the experts of this run are initialized by the scripts that host them"
         )
-    if run.data.kind != "script":
+    if not run.data.is_scripted:
         raise SchemaError("data.kind", "must be script, because scripts supply the experts' data")
     for layer, sizes in model.layers.items():
         try:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from typing import Annotated, ClassVar, Literal, TypeAlias
+from typing import Annotated, ClassVar, Literal, TypeAlias, cast
 
 from murmura.protocols.pipeline.view import MICROBATCHES_MAX
 from murmura.protocols.run.data import SharedTextSpec
-from murmura.protocols.run.model import HuggingFaceSpec, LayeredModelSpec
+from murmura.protocols.run.model import LayeredModelSpec
 from murmura.protocols.run.optimizer import AdamWSpec
 from murmura.protocols.run.spec import RunSpec
 from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
@@ -58,18 +58,20 @@ class PipelineSpec:
 
     def check_run(self, run: RunSpec) -> None:
         """Reject a model that cannot be split this way, and batches that do not divide into microbatches."""
-        model = run.model
-        if not isinstance(model, LayeredModelSpec):
-            raise SchemaError("model.kind", f"a pipeline cannot split {model.kind!r} into stages")
-        if isinstance(model, HuggingFaceSpec) and model.tied:
+        model = run.model.layered
+        if model is None:
+            raise SchemaError(
+                "model.kind", f"a pipeline cannot split {run.model.kind!r} into stages"
+            )
+        if model.tied:
             raise SchemaError(
                 "model.tied",
                 "must be false in a pipeline: `murmura new --stages N` writes the right table",
             )
-        link = getattr(model, "link", None)
+        link = model.link
         if link is not None and link.stages != self.stages:
             raise SchemaError("model.link.stages", f"must be pipeline.stages ({self.stages})")
-        if not isinstance(run.data, SharedTextSpec):
+        if not run.data.is_common_text:
             raise SchemaError("data.kind", f"a pipeline trains on text, not on {run.data.kind!r}")
         if self.stages > model.layers:
             raise SchemaError(
@@ -84,7 +86,7 @@ class PipelineSpec:
         if self.layers and link is not None:
             raise SchemaError("pipeline.layers", "cannot be combined with model.link")
         if self.weights_sha256 and not (
-            isinstance(model, HuggingFaceSpec) and re.fullmatch("[0-9a-f]{64}", self.weights_sha256)
+            model.directory and re.fullmatch("[0-9a-f]{64}", self.weights_sha256)
         ):
             raise SchemaError(
                 "pipeline.weights_sha256", "must be 64 hex digits, and needs a Hugging Face model"
@@ -132,11 +134,9 @@ def pipeline_of(run: RunSpec) -> Pipeline:
     """Derive the sizes of a pipeline run. Raises TypeError for a run of another mode."""
     table = run.settings(PipelineSpec)
     training = run.training
-    model = run.model
-    data = run.data
+    model = run.model.layered
     optimizer = run.optimizer
-    assert isinstance(model, LayeredModelSpec)
-    assert isinstance(data, SharedTextSpec)
+    assert model is not None
     assert isinstance(optimizer, AdamWSpec)
     sequences = training.batch // table.microbatches
     return Pipeline(
@@ -151,7 +151,7 @@ def pipeline_of(run: RunSpec) -> Pipeline:
         evaluate_every=training.evaluate_every if run.validates else 0,
         evaluation_microbatches=training.evaluation_samples // sequences,
         model=model,
-        data=data,
+        data=cast("SharedTextSpec", run.data),
         optimizer=optimizer,
         layers=table.layers,
     )

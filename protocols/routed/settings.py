@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final
 
-from murmura.protocols.run import OwnDataSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
 from murmura.protocols.schema import Range, SchemaError
 
@@ -39,6 +39,5 @@ class RoutedSpec:
 
     def check_run(self, run: RunSpec) -> None:
         """Refuse a setting that needs a shared model."""
-        assert isinstance(run.data, OwnDataSpec)
         if run.data.fedprox:
             raise SchemaError("data.fedprox", "experts have no shared model to stay close to")

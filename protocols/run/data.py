@@ -34,6 +34,8 @@ class DataSettings(KindSettings):
     __slots__ = ()
 
     is_text: ClassVar[bool] = False
+    is_labelled: ClassVar[bool] = False
+    """Images with their classes."""
     is_ordered: ClassVar[bool] = False
     """Samples have positions in shuffled passes, so that they can be assigned and counted."""
     is_private: ClassVar[bool] = False
@@ -371,6 +373,8 @@ class OwnDataSpec(LocalFiles, DataSettings):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionSpec(DataSettings):
     """How labelled samples are partitioned among peers that each hold a whole model."""
+
+    is_labelled = True
 
     partition: Literal["iid", "dirichlet"] = "iid"
     """`dirichlet` gives each partition its own label distribution (arXiv:1909.06335)."""

@@ -6,7 +6,6 @@ import math
 
 from murmura.protocols.divergence import NEW_RUN, Background
 from murmura.protocols.loss_limits import BYTE_LOSS, Level, LossLimits
-from murmura.protocols.run.model import ByteTransformerSpec, HuggingFaceSpec
 from murmura.protocols.run.spec import RunSpec
 from murmura.protocols.run.traits import Feature
 from murmura.protocols.validation import ValidationHistory
@@ -22,11 +21,8 @@ def background_of(run: RunSpec, history: ValidationHistory) -> Background:
 
 
 def loss_limits(run: RunSpec, history: ValidationHistory) -> LossLimits:
-    uniform = None
-    if isinstance(run.model, HuggingFaceSpec):
-        uniform = math.log(run.model.vocabulary)
-    elif isinstance(run.model, ByteTransformerSpec):
-        uniform = BYTE_LOSS
+    model = run.model.transformer
+    uniform = math.log(model.vocabulary) if model else None
     if (initial := history.initial_loss(0)) is None:
         return LossLimits(initial=uniform or BYTE_LOSS, is_assumed=True, uniform=uniform)
     starts_uniform = LossLimits(uniform=uniform).is_collapsed(initial)

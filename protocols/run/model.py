@@ -36,8 +36,6 @@ class ModelSettings(KindSettings):
     """Data type of tokens on the wire."""
     has_tokenizer: ClassVar[bool] = False
     """Without one, a language model reads bytes, and cannot learn from conversations or shards."""
-    has_fixed_context: ClassVar[bool] = True
-    """The context is part of the architecture, so an amendment cannot change it."""
     can_recompute: ClassVar[bool] = False
     """It can trade time for the memory of activations and logits."""
 
@@ -72,6 +70,10 @@ class ModelSettings(KindSettings):
     def located_at(self, folder: str) -> Self:
         """Return these settings with the local path of the model's directory, if it has one."""
         return self
+
+    def with_context(self, context: int) -> Self:
+        """Return the same model for longer or shorter sequences. Raises SchemaError."""
+        raise SchemaError("context", "is part of a built-in model, and cannot change")
 
     @property
     def head_layers(self) -> int:
@@ -156,7 +158,7 @@ class _ClassifierSettings(ModelSettings):
     __slots__ = ()
 
     def learns_from(self, data: DataSettings) -> bool:
-        return not (data.is_text or data.is_scripted)
+        return data.is_labelled
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -268,7 +270,6 @@ class HuggingFaceSpec(ModelSettings):
     LOCAL: ClassVar[tuple[str, ...]] = ("folder",)
 
     has_tokenizer = True
-    has_fixed_context = False
     can_recompute = True
     buffer_bytes = 0  # limited when the config is read
 
@@ -319,6 +320,9 @@ class HuggingFaceSpec(ModelSettings):
 
     def located_at(self, folder: str) -> Self:
         return replace(self, folder=folder)
+
+    def with_context(self, context: int) -> Self:
+        return replace(self, context=context)
 
     @property
     def head_layers(self) -> int:

@@ -14,15 +14,11 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import RunID
 from murmura.protocols.run.data import (
-    ChatsSpec,
-    DatasetSpec,
     DataSpec,
     ExamplesSpec,
-    OwnDataSpec,
-    PartitionSpec,
     ShardsSpec,
 )
-from murmura.protocols.run.model import ByteTransformerSpec, HuggingFaceSpec, ModelSpec
+from murmura.protocols.run.model import ByteTransformerSpec, ModelSpec
 from murmura.protocols.run.optimizer import AdamWSpec, OptimizerSpec
 from murmura.protocols.run.security import SecuritySpec
 from murmura.protocols.run.start import StartSpec
@@ -119,11 +115,10 @@ class RunSpec(_Common):
             raise _unknown_mode(self.mode)
         if type(self.table) is not shape:
             raise SchemaError(self.mode, f"must be a {shape.__name__}")
-        has_chats = isinstance(self.data, ChatsSpec) or getattr(self.data, "chat", None)
-        if has_chats and not isinstance(self.model, HuggingFaceSpec):
+        if self.data.chat_format is not None and not self.model.has_tokenizer:
             raise SchemaError("model.kind", "must be 'huggingface' to learn from conversations")
         self._check_features()
-        if isinstance(self.data, ShardsSpec):
+        if self.data.is_streamed:
             self._check_shards()
         if self.teaches_facts and not self.has_examples:
             raise SchemaError(
@@ -145,13 +140,12 @@ class RunSpec(_Common):
 
     def _used_features(self) -> dict[Feature, str]:
         """Return the features that the run needs from its mode, each with its key."""
-        has_adapters = isinstance(self.model, HuggingFaceSpec) and self.model.lora is not None
         features = (
             (Feature.OWN_DATA, "mode", self.has_own_data),
-            (Feature.SHARDS, "data.kind", isinstance(self.data, ShardsSpec)),
-            (Feature.IMAGES, "model.kind", isinstance(self.data, PartitionSpec)),
-            (Feature.HUGGING_FACE, "model.kind", isinstance(self.model, HuggingFaceSpec)),
-            (Feature.FULL_TRAINING, "model.lora", not has_adapters),
+            (Feature.SHARDS, "data.kind", self.data.is_streamed),
+            (Feature.IMAGES, "model.kind", self.data.is_labelled),
+            (Feature.HUGGING_FACE, "model.kind", self.model.has_tokenizer),
+            (Feature.FULL_TRAINING, "model.lora", self.model.lora is None),
             (Feature.SHARED_DATA, "data.kind", not self.has_own_data),
             (Feature.OTHER_OPTIMIZERS, "optimizer.kind", not isinstance(self.optimizer, AdamWSpec)),
             (Feature.START, "start", self.start is not None),
@@ -160,7 +154,7 @@ class RunSpec(_Common):
         return {feature: key for feature, key, is_used in features if is_used}
 
     def _check_shards(self) -> None:
-        if not isinstance(self.model, HuggingFaceSpec):
+        if not self.model.has_tokenizer:
             raise SchemaError("model.kind", "must be 'huggingface' to learn from shards")
         if self.teaches_facts:
             raise SchemaError("training.teach", "facts cannot be taught from shards")
@@ -174,18 +168,17 @@ class RunSpec(_Common):
 
     @property
     def has_own_data(self) -> bool:
-        return isinstance(self.data, OwnDataSpec)
+        return self.data.is_private
 
     @property
     def has_examples(self) -> bool:
         """Whether rows of a batch are examples of any length, rather than windows of one token stream."""
-        is_dataset = isinstance(self.data, DatasetSpec)
-        return is_dataset and isinstance(self.model, HuggingFaceSpec)
+        return self.data.is_ordered and self.model.has_tokenizer
 
     @property
     def has_conversations(self) -> bool:
         """Whether some of its examples may be conversations."""
-        return isinstance(self.data, ExamplesSpec | OwnDataSpec) and self.data.chat is not None
+        return self.data.chat is not None
 
     @property
     def teaches_facts(self) -> bool:
@@ -199,7 +192,7 @@ class RunSpec(_Common):
     @property
     def evaluates_result(self) -> bool:
         """Whether the final model is evaluated. A dataset of examples may have no validation data."""
-        return bool(self.training.evaluate_every) or not isinstance(self.data, ExamplesSpec)
+        return bool(self.training.evaluate_every) or self.data.always_holds_out
 
     @property
     def first_step(self) -> int:
@@ -311,9 +304,9 @@ def _with_steps(run: _Common, stated: int | None) -> TrainingSpec:
     training = run.training
     data = run.data
     key = "training.tokens" if training.tokens else "training.passes"
-    if isinstance(data, OwnDataSpec):
+    if data.is_private:
         raise SchemaError(key, "members' own data differs in size: give the length as steps")
-    pass_sequences, pass_tokens = pass_size(data, run.model)
+    pass_sequences, pass_tokens = data.pass_size(run.model.context)
     if not (pass_sequences and pass_tokens):
         raise SchemaError(key, "needs the [data] table that `murmura new` writes")
     sequences = training.passes * pass_sequences or training.tokens * pass_sequences / pass_tokens

@@ -4,9 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from murmura.protocols.frames import TensorSpec
+
+if TYPE_CHECKING:
+    import numpy as np
+    from numpy.typing import NDArray
+
+Row: TypeAlias = "Sequence[int] | NDArray[np.int32]"
 
 END_OF_FILE: Final = b"\0"
 """Follows each text in the training data of a byte-level model."""
@@ -30,8 +36,15 @@ class TokenBatch:
 class Sampler(Protocol):
     """Microbatches as a pure function of the run. Steps and indices count from 0."""
 
+    @property
+    def mean_length(self) -> float:
+        """Tokens per training sequence."""
+
     def training_batch(self, step: int, index: int) -> TokenBatch: ...
     def held_out_batch(self, index: int) -> TokenBatch: ...
+
+    def batch_at(self, positions: Sequence[int]) -> TokenBatch:
+        """Return samples of the training order as one step. Raises DataError for unordered data."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,3 +77,6 @@ class RunText(Protocol):
 
     def validation_start(self) -> tuple[Sequence[int], bool]:
         """Return the first validation tokens, and whether they are a conversation."""
+
+    def taught_part(self) -> RunText | None:
+        """Return the training conversations for a second sample, unless the first is of those already."""

@@ -14,12 +14,12 @@ from typing import Any, Final, cast
 from safetensors import SafetensorError, safe_open
 from torch import Tensor, nn
 
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import LayeredModelSpec
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.swarm.data.sequences import END_OF_FILE
 from murmura.swarm.inference.text_model import TEMPERATURE, TextModel
-from murmura.swarm.kinds.models.registry import build_outline, build_stage
+from murmura.swarm.kinds.models.registry import build_stage, model_kind
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.cut import cut_for
 from murmura.swarm.state.files import replacing
@@ -45,11 +45,10 @@ def describe(run: RunSpec, step: int) -> dict[str, Any]:
 
 def check_stages(run: RunSpec, parameters: Mapping[str, Tensor]) -> None:
     """Raise ExportError unless the stages' parameters add up to the run's built-in model."""
-    if not isinstance(run.model, HuggingFaceSpec):
-        assert isinstance(run.model, LayeredModelSpec)
-        check_parameters(
-            build_outline(run.model, cut_for(run.model, stages=1, stage=0)), parameters
-        )
+    model = run.model.layered
+    if model is not None and model.directory is None:
+        outline = model_kind(model).build_outline(cut_for(model, stages=1, stage=0))
+        check_parameters(outline, parameters)
 
 
 def write_tensors(path: Path, tensors: Mapping[str, Tensor], about: Mapping[str, Any]) -> int:

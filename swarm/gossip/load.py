@@ -12,6 +12,6 @@ from murmura.swarm.whole_model.forecast import trained_numbers
 def load(run: RunSpec, nodes: int) -> StepLoad:
     """Return the cost of one batch on `nodes` nodes."""
     spec = run.settings(GossipSpec)
-    model = trained_numbers(run) * DTYPE_BYTES[getattr(run.model, "dtype", "float32")]
+    model = trained_numbers(run) * DTYPE_BYTES[run.model.dtype]
     pushed = model * spec.push_share * min(spec.degree, nodes - 1) / spec.batches
     return StepLoad(samples=nodes * run.training.batch, sent_bytes=pushed, may_skip=True)

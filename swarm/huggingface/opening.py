@@ -1,4 +1,4 @@
-"""Validates a run's model directory and text against its spec before training."""
+"""Validates a run's model directory against its spec before training."""
 
 from __future__ import annotations
 
@@ -7,11 +7,10 @@ from typing import TYPE_CHECKING, Final, Literal
 
 import torch
 
-from murmura.protocols.run import HuggingFaceSpec, TextSpec
+from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.files import digest_of
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.legacy.tokens import run_tokens
 from murmura.swarm.huggingface.adapters import add_adapters, linear_layers
 from murmura.swarm.huggingface.causal_lm import CausalLm, outline
 from murmura.swarm.huggingface.cutting import cut_network
@@ -81,19 +80,6 @@ def stage_outline(spec: HuggingFaceSpec, cut: Cut) -> CausalLm:
         if spec.lora is not None:
             add_adapters(stage.network, spec.lora)
     return stage
-
-
-def open_tokens(
-    spec: HuggingFaceSpec, data: TextSpec, *, path: str = "", kept_in: Path | None = None
-) -> memoryview:
-    """Check the model's files, and return the run's tokenized text. Raises DataError.
-
-    Args:
-      path: Overrides the location of the text in the run file.
-      kept_in: A directory that caches the tokens for the next start.
-    """
-    folder = check_model(spec)
-    return run_tokens(data, folder, vocabulary=spec.vocabulary, path=path, kept_in=kept_in)
 
 
 def check_model(spec: HuggingFaceSpec) -> Path:

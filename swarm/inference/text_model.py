@@ -6,6 +6,7 @@ import codecs
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
+from typing import ClassVar
 
 from torch import nn
 
@@ -31,6 +32,7 @@ class TextModel:
     context: int
     run: str
     step: int
+    tokenizer: ClassVar[None] = None
 
     def generate(
         self,

@@ -22,7 +22,6 @@ from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.progress import allowing
 from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
 from murmura.swarm.models.contract import StageModule
-from murmura.swarm.models.footprint import Transformer
 
 log = logging.getLogger(__name__)
 
@@ -53,7 +52,8 @@ class Acceleration:
         def fits(size: int) -> bool:
             return spare_bytes is None or spare_bytes >= 2 * size
 
-        is_wide = isinstance(run.model, Transformer) and run.model.width >= _BFLOAT16_WIDTH_MIN
+        model = run.model.transformer
+        is_wide = model is not None and model.width >= _BFLOAT16_WIDTH_MIN
         self._cpu_bfloat16 = (
             wanted.cpu_bfloat16
             and is_wide

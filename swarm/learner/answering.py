@@ -9,14 +9,12 @@ from typing import TYPE_CHECKING, cast
 from torch import Tensor
 
 from murmura.protocols.answers import Answers
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
-from murmura.protocols.run.chat import ChatFormat
+from murmura.protocols.run import RunSpec
 from murmura.swarm.answers.asking import ask_together
 from murmura.swarm.answers.sampled import deadline_after, sampled_answers
 from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.hosting.device import precision
 from murmura.swarm.hosting.module import HostedModule
-from murmura.swarm.huggingface.chat import format_of
 
 if TYPE_CHECKING:
     from murmura.swarm.huggingface.network import CausalLm
@@ -29,9 +27,8 @@ def score_answers(
     from murmura.swarm.huggingface.text_model import writer_of
 
     deadline_s = deadline_after(training_s)
-    chat = format_of(run.data)
-    assert isinstance(run.model, HuggingFaceSpec)
-    assert isinstance(chat, ChatFormat)
+    chat = run.data.chat
+    assert chat is not None
     model = writer_of(cast("CausalLm", hosted.module), Path(run.model.folder), chat=chat)
     hosted.module.eval()
     try:

@@ -13,7 +13,7 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.earlier_names import formerly
-from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.run.quota import Quota
 from murmura.swarm.hosting import finite, spool
 from murmura.swarm.hosting.device import launch_seconds, precision
@@ -22,14 +22,14 @@ from murmura.swarm.hosting.flat import FlatLayout, spans
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.learner.acceleration import Acceleration
 from murmura.swarm.learner.microbatches import Microbatches
 from murmura.swarm.learner.model import Evaluator, TrainedBatch
 from murmura.swarm.learner.passes import FurtherDevices, NoOptimizer, Passes
 from murmura.swarm.learner.perturbation import Perturbation
 from murmura.swarm.learner.sample import Sample, Turns
-from murmura.swarm.learner.task import Batch, Batches, Evaluation, Task, TextTask
-from murmura.swarm.models.footprint import Transformer
+from murmura.swarm.learner.task import Batch, Batches, Evaluation, Task
 
 _LATE_WARMUP_STEPS: Final = 8
 _PROPORTIONAL_SHARE_MIN: Final = 0.1
@@ -113,7 +113,6 @@ class Learner:
         """Return a step's batch, and its size if the quota sets it. The quota may skip a step."""
         if self.quota is None:
             return self.batches(step), None
-        assert isinstance(self.task, TextTask)
         positions = self.quota.positions(step)
         return self.task.batch_at(positions) if positions else None, len(positions)
 
@@ -126,7 +125,6 @@ class Learner:
           progress: the run's position in the learning-rate schedule, in steps.
           scale: multiplies the learning rate.
         """
-        assert isinstance(self.task, TextTask)
         rate = learning_rate(self._run.optimizer, step=progress, steps=self._run.training.steps)
         if progress >= (warmup := self._run.optimizer.warmup_steps):
             # A peer that joins later has a new optimizer state, which needs its own warmup.
@@ -156,15 +154,15 @@ class Learner:
 
     def _proportional(self, passes_s: float) -> float:
         """Leave out a GPU's launch time. The plan then gives it batches that are worth launching."""
-        model = self._run.model
-        layers = model.layers if isinstance(model, Transformer) else 1
+        model = self._run.model.transformer
+        layers = model.layers if model else 1
         fixed_s = launch_seconds(self.hosted.device, layers)
         return max(passes_s - fixed_s, passes_s * _PROPORTIONAL_SHARE_MIN)
 
     @torch.no_grad()
     def _add_proximal_term(self, gradient: Tensor) -> None:
         data = self._run.data
-        if isinstance(data, OwnDataSpec) and data.fedprox and self.anchor is not None:
+        if data.fedprox and self.anchor is not None:
             for span in spool.spans(len(gradient)):
                 drift = self.flat[span] - self.anchor[span].to(self.flat)
                 gradient[span].add_(drift, alpha=data.fedprox)
@@ -222,15 +220,17 @@ class Learner:
         task = self.task
         module = self.hosted.module
         microbatches = self.passes.microbatches
-        if self.workers is not None and isinstance(task, TextTask):
-            return task.evaluate_with(module, functools.partial(self._compute, gradient=False))
+        if self.workers is not None:
+            loss = functools.partial(self._compute, gradient=False)
+            if found := task.evaluate_with(module, loss):
+                return found
         with precision(self.hosted.device):
             return microbatches.retrying(lambda: task.evaluate(module, microbatches.split))
 
     def _write(self) -> tuple[Sample | None, Sample | None]:
         task = self.task
         module = self.hosted.module
-        return task.write(module), task.write_taught(module) if isinstance(task, TextTask) else None
+        return task.write(module), task.write_taught(module)
 
     @torch.no_grad()
     def evaluate_on(self, vector: Tensor, *, writes: bool = False) -> Evaluation:
@@ -242,20 +242,11 @@ class Learner:
     def replace_parameters(self, vector: Tensor | None) -> None:
         """Restart in place from these parameters (n,), or the initial ones, with a new optimizer state."""
         if vector is None:
-            self._initialize()
+            build = functools.partial(self.task.build, self._seed)
+            model_kind(self._run.model).reinitialize(self.hosted.module, build)
         self.hosted.restart(self.flat if vector is None else vector)
         for name, buffer in self.hosted.module.named_buffers():
             buffer.copy_(self._initial_buffers[name])
-
-    def _initialize(self) -> None:
-        if isinstance(self._run.model, HuggingFaceSpec) and self._run.model.lora:
-            from murmura.swarm.huggingface.adapters import initialize_adapters
-
-            initialize_adapters(self.hosted.module.get_submodule("network"))
-        else:
-            initial = self.task.build(self._seed)  # on the host
-            for name, parameter in self.named_parameters():
-                parameter.copy_(initial.get_parameter(name))
 
     def state(self) -> tuple[int, Mapping[str, Tensor]]:
         """Like `snapshot`, but with views that the next step changes."""

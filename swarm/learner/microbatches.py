@@ -14,7 +14,7 @@ from murmura.swarm.hosting.device import free_bytes, release_cache
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.learner.batch import Batch, ExampleBatch
 from murmura.swarm.models.contract import StageModule
-from murmura.swarm.models.footprint import Transformer, microbatch_tokens
+from murmura.swarm.models.footprint import microbatch_tokens
 
 log = logging.getLogger(__name__)
 
@@ -42,9 +42,9 @@ class Microbatches:
             budget = max(0, free_bytes(hosted.device) - hosted.flat.nbytes) // 2
         if isinstance(hosted.module, StageModule):
             hosted.module.activation_budget = budget
-        if budget is not None and isinstance(run.model, Transformer):
+        if budget is not None and (model := run.model.transformer):
             self._samples_max = None
-            self._tokens_max = microbatch_tokens(run.model, budget, on_cpu=on_cpu)
+            self._tokens_max = microbatch_tokens(model, budget, on_cpu=on_cpu)
             log.info(
                 "activations: budget_mb=%d microbatch_tokens=%d", budget >> 20, self._tokens_max
             )

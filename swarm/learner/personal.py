@@ -13,9 +13,8 @@ from torch import Tensor
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation
 from murmura.swarm.answers.questions import shuffled
-from murmura.swarm.data.corpus.opening import open_text
-from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.hosting import spool
+from murmura.swarm.kinds.opening import open_rows
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import TextTask
 
@@ -84,12 +83,11 @@ def personalize(
 
 def open_validation_task(run: RunSpec, folder: Path) -> TextTask:
     """Open the member's data, for a steadier loss than the run's evaluations. Raises DataError."""
-    corpus = open_text(run, kept_in=folder)
-    assert isinstance(corpus, Corpus)
+    corpus = open_rows(run, kept_in=folder)
     if run.teaches_facts:  # only the loss on the taught rows shows whether they are learned
         corpus = replace(corpus, validation=shuffled(corpus.training))
     validation = replace(corpus, training=corpus.validation)
-    samples = max(1, min(_EVALUATED_MAX, validation.pass_samples(getattr(run.model, "context", 1))))
+    samples = max(1, min(_EVALUATED_MAX, validation.pass_samples(run.model.context)))
     return TextTask(
         replace(run, training=replace(run.training, evaluation_samples=samples, teach="skill")),
         corpus,

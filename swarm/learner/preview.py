@@ -4,28 +4,22 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Sequence
-from dataclasses import replace
-from pathlib import Path
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from torch import nn
 
-from murmura.protocols.run import HuggingFaceSpec, RunSpec, TurnsSpec
+from murmura.protocols.run import RunSpec, TurnsSpec
 from murmura.protocols.run.chat import ChatFormat
-from murmura.protocols.run.model import LayeredModelSpec
 from murmura.swarm.data.chat.render import render_prompt
-from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.data.examples.example import Message
 from murmura.swarm.data.legacy.chats import question_in
 from murmura.swarm.data.sequences import RunText
-from murmura.swarm.huggingface.chat import format_of
-from murmura.swarm.inference.text_model import TextModel
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.learner.sample import Sample, beginning, write_sample
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer
 
-    from murmura.swarm.huggingface.network import CausalLm
 
 _PROMPT_TOKENS: Final = 80
 """Some words, even if a token is a byte."""
@@ -35,28 +29,14 @@ def preview(
     run: RunSpec, text: RunText, module: nn.Module, *, seconds_max: float | None = None
 ) -> Sample:
     """The module must be in evaluation mode."""
-    model = run.model
-    assert isinstance(model, LayeredModelSpec)
-    if not isinstance(model, HuggingFaceSpec):
-        return write_sample(TextModel(module, model.context, run.name, 0), prompt_of(run, text))
-    from murmura.swarm.huggingface.text_model import writer_of
-
-    writer = writer_of(cast("CausalLm", module), Path(model.folder), chat=chat_format_of(run, text))
+    writer = model_kind(run.model).writer(module, chat_format_of(run, text))
     return write_sample(writer, prompt_of(run, text, writer.tokenizer), seconds_max=seconds_max)
-
-
-def taught_part(text: RunText) -> Corpus | None:
-    """Return the training conversations for a second sample, unless the first is of those already."""
-    if not isinstance(text, Corpus) or not len(text.validation):
-        return None
-    taught = text.training[~text.training["is_text"]]
-    return replace(text, training=taught, validation=taught[:0]) if len(taught) else None
 
 
 def chat_format_of(run: RunSpec, text: RunText) -> ChatFormat | TurnsSpec | None:
     """Return the format of the sample's prompt; None for plain text."""
     _, is_chat = text.validation_start()
-    return format_of(run.data) if is_chat else None
+    return run.data.chat_format if is_chat else None
 
 
 def prompt_of(run: RunSpec, text: RunText, tokenizer: Tokenizer | None = None) -> str:

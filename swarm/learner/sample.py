@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, Protocol, TypeVar
+from typing import Final, TypeVar
+
+from murmura.swarm.kinds.models.base import Writer
 
 LENGTH_BYTES: Final = 160
 SECONDS_MAX: Final = 5.0
@@ -47,12 +49,6 @@ class Turns:
         ended_s = time.perf_counter()
         self._next_s = ended_s + (ended_s - began_s) / _SHARE
         return sample
-
-
-class Writer(Protocol):
-    """A model that continues text: `swarm.inference.text_model`, `swarm.huggingface.text_model`."""
-
-    def written(self, prompt: str, *, length: int, seed: int | None = None) -> Iterator[str]: ...
 
 
 def beginning(text: str) -> str:

@@ -15,7 +15,7 @@ import math
 import random
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import astuple, dataclass
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Protocol, TypeAlias
 
@@ -25,39 +25,27 @@ from torch import Tensor, nn
 
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.run import (
-    DigitsSpec,
-    HuggingFaceSpec,
-    ImagesSpec,
     OwnDataSpec,
     RunSpec,
 )
-from murmura.protocols.run.data import AnyTextSpec
-from murmura.protocols.run.model import ConvnetSpec, LayeredModelSpec, MlpSpec
+from murmura.protocols.run.data import PartitionSpec
 from murmura.protocols.run.quota import Quota
 from murmura.swarm.data.chat.render import UnsupportedError
-from murmura.swarm.data.corpus.samplers import (
-    ExampleSampler,
-    Row,
-    WindowSampler,
-    collate,
-    count_targets,
-)
-from murmura.swarm.data.corpus.split import Corpus
-from murmura.swarm.data.digits import read_digits
+from murmura.swarm.data.corpus.samplers import collate, count_targets
+from murmura.swarm.data.corpus.split import as_corpus
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.images import read_images
 from murmura.swarm.data.partition import partition
-from murmura.swarm.data.samples import Samples, Split, standardised
-from murmura.swarm.data.sequences import Batching, RunText, Sampler, TokenBatch
+from murmura.swarm.data.samples import Samples, Split
+from murmura.swarm.data.sequences import Batching, Row, RunText, Sampler, TokenBatch
+from murmura.swarm.data.source import RunData
 from murmura.swarm.hosting.device import device_of, free_bytes
-from murmura.swarm.kinds.models.registry import build_stage, build_whole
-from murmura.swarm.kinds.opening import open_run_text
+from murmura.swarm.kinds.models.registry import build_stage, model_kind
+from murmura.swarm.kinds.opening import read_data
 from murmura.swarm.learner.batch import Batch as Batch
 from murmura.swarm.learner.batch import ExampleBatch, sequence_losses, tensors_of
-from murmura.swarm.learner.preview import preview, taught_part
+from murmura.swarm.learner.preview import preview
 from murmura.swarm.learner.sample import SECONDS_MAX, Sample
-from murmura.swarm.models.classifier import SampleShape
-from murmura.swarm.models.classifier_sizes import classifier_sizes
+from murmura.swarm.models.classifier_sizes import SampleShape
 from murmura.swarm.models.footprint import microbatch_tokens
 
 log = logging.getLogger(__name__)
@@ -69,6 +57,8 @@ _LOGITS_MAX: Final = 1 << 25
 
 Splitter: TypeAlias = Callable[[Batch], Iterator[Batch]]
 """Divides a batch into microbatches."""
+BatchLoss: TypeAlias = Callable[[Batch], float]
+"""Returns the mean loss over a batch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,12 +113,24 @@ class Task(Protocol):
     def sample_shape(self) -> SampleShape | None:
         """What a classifier is built for; None for text."""
 
+    @property
+    def text(self) -> RunText | None:
+        """None for images, and on a node without the data."""
+
     def build(self, seed: int) -> nn.Module:
         """Return the run's model with initial weights that depend on the seed alone."""
         ...
 
     def batches(self, part: int, *, salt: bytes) -> Batches:
         """Return the batches of one partition. `salt` gives each peer that shares it its own order."""
+        ...
+
+    def batch_at(self, positions: Sequence[int]) -> Batch:
+        """Return samples of the run's shuffled order. Raises DataError unless the data is ordered."""
+        ...
+
+    def batch_of_rows(self, rows: Sequence[Row]) -> Batch:
+        """Return a batch of tokenized examples. Raises DataError unless the data is text."""
         ...
 
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:
@@ -139,8 +141,16 @@ class Task(Protocol):
         """Compute the validation loss."""
         ...
 
+    def evaluate_with(self, module: nn.Module, loss: BatchLoss) -> Evaluation | None:
+        """Like `evaluate`, from losses that are computed elsewhere; None if those are not enough."""
+        ...
+
     def write(self, module: nn.Module) -> Sample | None:
         """Generate a short sample; None if the model cannot."""
+        ...
+
+    def write_taught(self, module: nn.Module) -> Sample | None:
+        """Answer a training row, in a run on conversations whose other sample is of a held-out one."""
         ...
 
 
@@ -150,26 +160,17 @@ def open_task(run: RunSpec, *, path: str = "", kept_in: Path | None = None) -> T
     Args:
       kept_in: a directory for caches that outlive a restart.
     """
-    data = run.data
-    if isinstance(data, AnyTextSpec):
-        return TextTask(run, open_run_text(run, path=path, kept_in=kept_in))
-    if isinstance(data, DigitsSpec):
-        images = read_digits()
-    elif isinstance(data, ImagesSpec):
-        images = read_images(Path(path or data.pattern).expanduser(), sha256=data.sha256)
-    else:
-        raise DataError("a script supplies this run's data: join it from that script")
-    return ClassificationTask(run, standardised(images, held_out=data.held_out, seed=run.seed))
+    return task_of(run, read_data(run, path=path, kept_in=kept_in))
+
+
+def task_of(run: RunSpec, data: RunData) -> Task:
+    """Return the task on data that is already open. Blocks, and raises DataError."""
+    return ClassificationTask(run, data) if isinstance(data, Split) else TextTask(run, data)
 
 
 def task_without_data(run: RunSpec) -> Task:
     """Return a task that only builds the model of a run on text. Raises DataError."""
-    if isinstance(run.model, HuggingFaceSpec):
-        from murmura.swarm.huggingface.opening import check_model
-        from murmura.swarm.huggingface.targets import check_targets
-
-        check_model(run.model)
-        check_targets(run.model)
+    model_kind(run.model).check(run.data)
     return TextTask(run, None)
 
 
@@ -180,20 +181,22 @@ def classification_loss(module: nn.Module, batch: Batch) -> Tensor:
 class ClassificationTask:
     """Labelled samples."""
 
-    at_once = quota = None
+    at_once = None
+    quota = None
+    text = None
 
     def __init__(self, run: RunSpec, split: Split) -> None:
-        assert isinstance(run.data, DigitsSpec | ImagesSpec)
+        data = run.data.require(PartitionSpec)
         self._run = run
         self._split = split
         _, channels, height, width = split.train.x.shape
         self.sample_shape = SampleShape(channels, height, width, split.classes)
         self._parts = partition(
             split.train.y.tolist(),
-            kind=run.data.partition,
-            partitions=run.data.partitions,
+            kind=data.partition,
+            partitions=data.partitions,
             seed=run.seed,
-            alpha=run.data.alpha,
+            alpha=data.alpha,
         )
 
     @property
@@ -206,17 +209,16 @@ class ClassificationTask:
         return self._split
 
     def build(self, seed: int) -> nn.Module:
-        if isinstance(model := self._run.model, MlpSpec | ConvnetSpec):
-            parameters, per_sample = classifier_sizes(model, *astuple(self.sample_shape))
-            size = DTYPE_BYTES[model.dtype] * (
-                4 * parameters + self._run.training.batch * per_sample
-            )
+        kind = model_kind(self._run.model)
+        if sizes := kind.classifier_sizes(self.sample_shape):
+            elements = 4 * sizes.parameters + self._run.training.batch * sizes.sample_elements
+            size = DTYPE_BYTES[self._run.model.dtype] * elements
             if size > free_bytes("cpu"):
                 raise DataError(
                     f"this model and training.batch need {size >> 20:,} MB on the run's images, more"
                     " than is free here"
                 )
-        return build_whole(self._run.model, self.sample_shape, seed)
+        return kind.build_classifier(self.sample_shape, seed)
 
     def batches(self, part: int, *, salt: bytes) -> Batches:
         return ShuffledBatches(
@@ -224,6 +226,12 @@ class ClassificationTask:
             self._run.training.batch,
             seed=f"{self._run.seed}:{part}:{salt.hex()}",
         )
+
+    def batch_at(self, positions: Sequence[int]) -> Batch:
+        raise DataError("images have no order that all peers share")
+
+    def batch_of_rows(self, rows: Sequence[Row]) -> Batch:
+        raise DataError("a classifier cannot read text")
 
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:
         return classification_loss(module, batch)
@@ -244,7 +252,14 @@ class ClassificationTask:
             module.train()
         return Evaluation(loss / len(test), 100.0 * right / len(test))
 
+    def evaluate_with(self, module: nn.Module, loss: BatchLoss) -> Evaluation | None:
+        """The accuracy needs the logits."""
+        return None
+
     def write(self, module: nn.Module) -> Sample | None:
+        return None
+
+    def write_taught(self, module: nn.Module) -> Sample | None:
         return None
 
 
@@ -286,21 +301,21 @@ class TextTask:
     sample_shape = None
 
     def __init__(self, run: RunSpec, text: RunText | None) -> None:
-        if not isinstance(run.model, LayeredModelSpec):
+        if (model := run.model.layered) is None:
             raise DataError(f"a model of kind {run.model.kind!r} cannot read text")
         self._run = run
-        self._spec = run.model
+        self._spec = model
         self.text = text
-        self._taught = None if text is None else taught_part(text)
+        self._taught = None if text is None else text.taught_part()
         self._dataset = self._drawn_by(b"")
 
     @property
     def quota(self) -> Quota | None:
-        data = self._run.data
-        if not (isinstance(data, OwnDataSpec) and isinstance(self.text, Corpus)):
+        if not self._run.has_own_data or self.text is None:
             return None
+        passes_max = self._run.data.require(OwnDataSpec).passes_max
         return Quota(
-            self._run.training, self.text.pass_samples(self._spec.context), data.passes_max
+            self._run.training, as_corpus(self.text).pass_samples(self._spec.context), passes_max
         )
 
     def _drawn_by(self, salt: bytes) -> Sampler:
@@ -318,7 +333,7 @@ class TextTask:
 
     @property
     def at_once(self) -> int | None:
-        if not isinstance(self._spec, HuggingFaceSpec) or self._run.has_examples:
+        if not self._spec.has_tokenizer or self._run.has_examples:
             return None
         return max(1, _LOGITS_MAX // (self._spec.vocabulary * self._spec.context))
 
@@ -331,8 +346,6 @@ class TextTask:
         return lambda index: self._batch_of(dataset.training_batch(index, 0))
 
     def batch_at(self, positions: Sequence[int]) -> Batch:
-        """Return samples of the run's shuffled order. Not for the older data kinds."""
-        assert isinstance(self._dataset, ExampleSampler | WindowSampler)
         return self._batch_of(self._dataset.batch_at(positions))
 
     def batch_of_rows(self, rows: Sequence[Row]) -> Batch:
@@ -350,9 +363,8 @@ class TextTask:
 
     @torch.no_grad()
     def evaluate_with(
-        self, module: nn.Module, loss: Callable[[Batch], float], split: Splitter | None = None
+        self, module: nn.Module, loss: BatchLoss, split: Splitter | None = None
     ) -> Evaluation:
-        """Compute the validation loss with a function that returns a batch's mean loss."""
         if self._run.teaches_facts:
             return Evaluation(math.nan, None, has_loss=False)
         module.eval()
@@ -366,7 +378,6 @@ class TextTask:
         return self._preview(self.text, module)
 
     def write_taught(self, module: nn.Module) -> Sample | None:
-        """Answer a training row, in a run on conversations whose other sample is of a held-out one."""
         return self._preview(self._taught, module)
 
     def _preview(self, text: RunText | None, module: nn.Module) -> Sample | None:
@@ -389,13 +400,18 @@ class TextTask:
             yield self._batch_of(self._dataset.held_out_batch(index))
 
     def _batch_of(self, tokens: TokenBatch) -> Batch:
-        model = self._spec
-        if not (isinstance(model, HuggingFaceSpec) and self._run.has_examples):
+        model = self._spec.transformer
+        if model is None or not self._run.has_examples:
             return Batch(*tensors_of(tokens))
         return ExampleBatch(*tensors_of(tokens), microbatch_tokens(model, None, on_cpu=True))
 
 
 class _NoSampler:
+    mean_length = 0.0
+
+    def batch_at(self, positions: Sequence[int]) -> TokenBatch:
+        raise DataError("this node has no training data")
+
     def training_batch(self, step: int, index: int) -> TokenBatch:
         raise DataError("this node has no training data")
 

@@ -5,23 +5,12 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
 
 import torch
 from torch import nn
 
 from murmura.protocols.ids import PeerID
 from murmura.swarm.models.initial import fill_uniform
-
-
-@dataclass(frozen=True, slots=True)
-class SampleShape:
-    """A classifier's input and output shape."""
-
-    channels: int
-    height: int
-    width: int
-    classes: int
 
 
 def peer_seed(seed: int, peer: PeerID) -> int:

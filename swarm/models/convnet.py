@@ -12,7 +12,8 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from murmura.protocols.run import ConvnetSpec
-from murmura.swarm.models.classifier import SampleShape, build_quietly, fill_for_relu
+from murmura.swarm.models.classifier import build_quietly, fill_for_relu
+from murmura.swarm.models.classifier_sizes import SampleShape
 
 
 class Block(nn.Module):

@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from murmura.protocols.errors import LocalProtocolError
-from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LayeredModelSpec
 
 
@@ -69,11 +68,7 @@ def cut_for(model: LayeredModelSpec, *, stages: int, stage: int, layers: Sequenc
     if layers:
         start = sum(layers[:stage])
         return Cut(range(start, start + layers[stage]), stage == 0, stage == stages - 1)
-    if not isinstance(model, HuggingFaceSpec):
-        return cut_of(layers=model.layers, stages=stages, stage=stage)
-    # Cost is proportional to parameters, so a small model's head costs as much as several layers.
-    head = round(model.end_parameters / model.layer_parameters)
-    return cut_of(layers=model.layers, stages=stages, stage=stage, head=head)
+    return cut_of(layers=model.layers, stages=stages, stage=stage, head=model.head_layers)
 
 
 def cut_of(*, layers: int, stages: int, stage: int, head: int = 0) -> Cut:

@@ -7,27 +7,22 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.run import (
     AdamWSpec,
-    ByteTransformerSpec,
-    HuggingFaceSpec,
     OptimizerSpec,
     SgdSpec,
 )
-from murmura.protocols.run.model import LayeredModelSpec
+from murmura.protocols.run.model import LayeredModelSpec, Transformer
 from murmura.swarm.models.cut import Cut
-
-Transformer: TypeAlias = ByteTransformerSpec | HuggingFaceSpec
 
 LOSS_CHUNK_LOGITS: Final = 1 << 22
 _LOGIT_COPIES: Final = 3
 """Log probabilities, their gradient and that of the logits exist at the same time."""
 _COPIED_BYTES_MAX: Final = 256 << 20
 _SAMPLE_BYTES: Final = 64
-_BYTE_VOCABULARY: Final = 256
 _FROZEN_BITS: Final = {32: 32.0, 16: 16.0, 8: 8.25, 4: 4.25}
 """Including the scales of quantized blocks."""
 
@@ -38,14 +33,14 @@ def whole(model: Transformer) -> Cut:
 
 def parameters_of(model: Transformer, cut: Cut) -> int:
     """Count the parameters of a stage, without adapters."""
-    if isinstance(model, HuggingFaceSpec) and cut.is_first and cut.is_last:
+    if cut.is_first and cut.is_last:
         return model.parameters
-    return _layer_parameters(model) * len(cut.layers) + _end_parameters(model, cut)
+    return model.layer_parameters * len(cut.layers) + _end_parameters(model, cut)
 
 
 def trained_parameters(model: Transformer, cut: Cut) -> int:
     """Count those that are trained. For adapters, this assumes layers like Llama's."""
-    if not isinstance(model, HuggingFaceSpec) or model.lora is None:
+    if model.lora is None:
         return parameters_of(model, cut)
     all_linear = 7 * model.width + model.layer_parameters // model.width
     per_rank = min(all_linear, 4 * model.width * len(model.lora.targets))
@@ -56,7 +51,7 @@ def trained_parameters(model: Transformer, cut: Cut) -> int:
 
 def frozen_bytes(model: Transformer, cut: Cut) -> int:
     """Return the size of the base model under adapters. Embedding and head are not quantized."""
-    if not isinstance(model, HuggingFaceSpec) or model.lora is None:
+    if model.lora is None:
         return 0
     layers = model.layer_parameters * len(cut.layers) * _FROZEN_BITS[model.base_bits]
     return int(layers + _end_parameters(model, cut) * max(16, model.base_bits)) // 8
@@ -79,23 +74,16 @@ def temporary_bytes(model: Transformer, cut: Cut) -> int:
     For adapters on experts, it is one layer's weights, their sum with the adapters and its gradient.
     """
     if _adapts_experts(model):
-        return 3 * _layer_parameters(model) * DTYPE_BYTES[model.dtype]
+        return 3 * model.layer_parameters * DTYPE_BYTES[model.dtype]
     if frozen_bytes(model, cut) or not (cut.is_first or cut.is_last):
         return 0
-    return 3 * _vocabulary(model) * model.width * DTYPE_BYTES[model.dtype]
+    return 3 * model.vocabulary * model.width * DTYPE_BYTES[model.dtype]
 
 
 def batch_bytes(model: LayeredModelSpec, sequences: int) -> int:
     """Return the size of a batch's inputs and targets, with the copies made while it is drawn."""
-    token_bytes = DTYPE_BYTES[getattr(model, "TOKENS", "uint8")]
+    token_bytes = DTYPE_BYTES[model.TOKENS]
     return sequences * (4 * token_bytes * model.context + _SAMPLE_BYTES)
-
-
-def buffer_bytes(model: Transformer) -> int:
-    """Return the size of the built-in model's rotary tables while they are computed in float64."""
-    if isinstance(model, HuggingFaceSpec):
-        return 0  # limited when the config is read
-    return 16 * model.context * (model.width // model.heads)
 
 
 def copied_bytes(vector_bytes: int) -> int:
@@ -128,14 +116,14 @@ class Activations:
     def of(cls, model: Transformer, cut: Cut) -> Activations:
         size = DTYPE_BYTES[model.dtype]
         # In a mixture of experts, a token passes through only a few experts.
-        features = min(_layer_parameters(model) // model.width, 32 * model.width)
+        features = min(model.layer_parameters // model.width, 32 * model.width)
         return cls(
             layers=len(cut.layers),
             layer_bytes=size * (10 * model.width + 2 * features),
             input_bytes=size * model.width,
-            logit_bytes=size * _LOGIT_COPIES * _vocabulary(model) * cut.is_last,
-            can_save=isinstance(model, HuggingFaceSpec),
-            expert_bytes=size * _layer_parameters(model) * _adapts_experts(model),
+            logit_bytes=size * _LOGIT_COPIES * model.vocabulary * cut.is_last,
+            can_save=model.can_recompute,
+            expert_bytes=size * model.layer_parameters * _adapts_experts(model),
         )
 
     def size(self, tokens: int, savings: Savings) -> int:
@@ -170,7 +158,7 @@ def microbatch_tokens(model: Transformer, budget: int | None, *, on_cpu: bool) -
     """Return the token limit of a whole model's microbatch, which always has at least one sequence."""
     activations = Activations.of(model, whole(model))
     # Larger microbatches are no faster on a CPU.
-    enough = min((1 << 24) // (model.layers * model.width), (1 << 26) // _vocabulary(model))
+    enough = min((1 << 24) // (model.layers * model.width), (1 << 26) // model.vocabulary)
     if budget is None:
         return enough
     if frozen_bytes(model, whole(model)):  # each microbatch widens all frozen weights again
@@ -180,19 +168,11 @@ def microbatch_tokens(model: Transformer, budget: int | None, *, on_cpu: bool) -
 
 
 def _adapts_experts(model: Transformer) -> bool:
-    return isinstance(model, HuggingFaceSpec) and bool(model.lora and model.lora.expert_targets)
-
-
-def _vocabulary(model: Transformer) -> int:
-    return model.vocabulary if isinstance(model, HuggingFaceSpec) else _BYTE_VOCABULARY
-
-
-def _layer_parameters(model: Transformer) -> int:
-    return model.layer_parameters if isinstance(model, HuggingFaceSpec) else 12 * model.width**2
+    return bool(model.lora and model.lora.expert_targets)
 
 
 def _end_parameters(model: Transformer, cut: Cut) -> int:
     ends = cut.is_first + cut.is_last
-    if isinstance(model, HuggingFaceSpec) and model.tied:
+    if model.tied:
         ends = min(ends, 1)
-    return ends * _vocabulary(model) * model.width
+    return ends * model.vocabulary * model.width

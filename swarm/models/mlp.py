@@ -9,7 +9,8 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from murmura.protocols.run import MlpSpec
-from murmura.swarm.models.classifier import SampleShape, build_quietly, fill_for_relu
+from murmura.swarm.models.classifier import build_quietly, fill_for_relu
+from murmura.swarm.models.classifier_sizes import SampleShape
 
 
 class Mlp(nn.Module):

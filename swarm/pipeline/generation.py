@@ -18,7 +18,6 @@ from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.transfer.shapes import input_spec
 from murmura.swarm.resources import Resources
 from murmura.swarm.staged_inference.client import FEED_CEILINGS, GenerationClient
-from murmura.swarm.staged_inference.models import vocabulary_of
 from murmura.swarm.staged_inference.server import GenerationServer, Hosting
 
 _HEADER_BYTES: Final = 4096
@@ -29,7 +28,7 @@ def _shapes_of(run: RunSpec) -> Shapes:
     activations = input_spec(run, 1, 1)
     return Shapes(
         stages=pipeline.stages,
-        vocabulary=vocabulary_of(pipeline.model),
+        vocabulary=pipeline.model.vocabulary,
         width=activations.shape[-1],
         dtype=activations.dtype,
     )

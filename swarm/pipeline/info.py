@@ -8,8 +8,9 @@ from typing import Any, Final
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.pipeline.planning.forecast import forecast
 from murmura.swarm.pipeline.planning.load import load
@@ -30,18 +31,16 @@ def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
 
 def check_data(run: RunSpec, path: str) -> str:
     """Read the run's text as a node that trains would."""
-    from murmura.swarm.kinds.opening import open_run_text  # loads numpy
+    from murmura.swarm.kinds.opening import open_text  # loads numpy
     from murmura.swarm.pipeline.trainer.data import microbatches_over
 
-    text = open_run_text(run, path=path)
+    text = open_text(run, path=path)
     microbatches_over(text, run, path)
+    model_kind(run.model).check_splits()
     sha256 = pipeline_of(run).data.sha256
-    unit = "bytes"
-    if isinstance(run.model, HuggingFaceSpec):
-        from murmura.swarm.huggingface.cutting import check_cut
-
-        check_cut(Path(run.model.folder))
-        unit = "validation tokens" if run.data.kind == "shards" else "tokens"
+    unit = "tokens" if run.model.has_tokenizer else "bytes"
+    if run.data.is_streamed:
+        unit = f"validation {unit}"
     return f"{len(text.tokens)} {unit}, hash {sha256[:8]} matches the run"
 
 

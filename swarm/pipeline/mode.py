@@ -29,9 +29,8 @@ from murmura.protocols.schema import encode
 from murmura.protocols.staged_inference.calls import GENERATE_SERVICE
 from murmura.swarm.answers.final import FinalScore, whole_run_seconds
 from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.data.corpus.opening import open_text
-from murmura.swarm.data.corpus.samplers import ExampleSampler
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.source import as_text
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext, StageMissingError
 from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.pipeline.export import export_best, export_run
@@ -510,20 +509,10 @@ class PipelineMode:
     async def _prepare_data(self, peer: PipelinePeer, client: GenerationClient) -> None:
         """Read the data and start training. Without data, this node still hosts its stage."""
         node_options = self._context.options
-        feed = self._context.feed
         if not node_options.train:
             return
-        load = functools.partial(
-            open_text,
-            self._run,
-            path=node_options.data,
-            memory_max_bytes=node_options.memory_max_bytes,
-            kept_in=self._context.folder,
-        )
-        # A pattern may match a whole file system, so a stopping node does not wait for the read.
-        read = functools.partial(trio.to_thread.run_sync, load, abandon_on_cancel=True)
         try:
-            text = await (feed.opened() if feed else self._context.checkpoints.with_room(read))
+            text = as_text(await self._context.open_data())
             dataset = await trio.to_thread.run_sync(
                 microbatches_over, text, self._run, node_options.data, abandon_on_cancel=True
             )
@@ -532,14 +521,11 @@ class PipelineMode:
             self._final.pending = self._score.wanted = False
             log.error("not training: %s", error)
             return
-        if isinstance(dataset, ExampleSampler):
-            self._tokens_per_sample = dataset.mean_length
-        if feed is not None:
-            peer.shell.prefetch = Prefetch(feed, self._run)
+        self._tokens_per_sample = dataset.mean_length
+        peer.shell.prefetch = Prefetch(self._context.source, self._run)
         peer.train_on(dataset)
         async with trio.open_nursery() as nursery:
-            if peer.shell.prefetch is not None:
-                nursery.start_soon(peer.follow_data, peer.shell.prefetch)
+            nursery.start_soon(peer.follow_data, peer.shell.prefetch)
             nursery.start_soon(self._samples.run, self._run, text, client)
             nursery.start_soon(
                 self._score.run, lambda: score_answers(self._run, text, client, self._run_s)

@@ -23,10 +23,10 @@ class PayloadCheck:
         """Raises RemoteProtocolError."""
         import numpy as np  # a paused node seldom needs it
 
-        assert isinstance(self.run.model, HuggingFaceSpec)
+        width = self.run.model.require(HuggingFaceSpec).width
         if len(data) != self.byte_count:
             raise RemoteProtocolError(f"an expert has {self.byte_count:,} bytes, not {len(data):,}")
-        key, adapters = np.split(np.abs(np.frombuffer(data, FLOAT)), [self.run.model.width])
+        key, adapters = np.split(np.abs(np.frombuffer(data, FLOAT)), [width])
         if not (key <= _KEY_VALUE_MAX).all():  # NaN fails as well
             raise RemoteProtocolError("the expert's key is invalid")
         if not (adapters <= self.run.settings(RoutedSpec).value_max).all():

@@ -27,9 +27,9 @@ class PayloadFormat:
     """Reads the model's config, but no weights. Raises DataError."""
 
     def __init__(self, run: RunSpec) -> None:
-        assert isinstance(run.model, HuggingFaceSpec)
-        self._layout = FlatLayout.of(stage_outline(run.model, WHOLE))
-        self._width = run.model.width
+        model = run.model.require(HuggingFaceSpec)
+        self._layout = FlatLayout.of(stage_outline(model, WHOLE))
+        self._width = model.width
         self.byte_count = _FLOAT.itemsize * (self._width + self._layout.elements)
         self.check = PayloadCheck(run, self.byte_count)
 

@@ -15,9 +15,8 @@ import trio
 
 from murmura.protocols.answers import Answers
 from murmura.protocols.divergence import Divergence
-from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec
 from murmura.protocols.run.judging import background_of, loss_limits, result_problem
-from murmura.swarm.data.corpus.split import Corpus, keys_digest
+from murmura.swarm.data.corpus.split import Corpus, as_corpus, keys_digest
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.expert_library.expert import Key
 from murmura.swarm.expert_library.features import features_of, key_prompts
@@ -25,7 +24,6 @@ from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.huggingface.network import CausalLm
 from murmura.swarm.huggingface.text_model import writer_of
 from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import TextTask
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.routed.payload import PayloadFormat
@@ -82,8 +80,7 @@ class Training:
         run = self._run
         compute = resources.compute
         task = await self._local.open_task()
-        assert isinstance(task, TextTask)
-        assert isinstance(task.text, Corpus)
+        corpus = as_corpus(task.text)
         build = partial(
             self._local.build_learner,
             task,
@@ -94,9 +91,9 @@ class Training:
             speedups=compute.speedups,
         )
         learner = self._local.learner = await compute.run_own(build)
-        key = await compute.run_own(self._key, learner, task.text)
+        key = await compute.run_own(self._key, learner, corpus)
         baseline = await compute.run_own(probe_losses, learner)
-        await self._resume(learner, task.text, resources)
+        await self._resume(learner, corpus, resources)
         best = self._context.checkpoints.best
         if may_recover(run, best):
             await compute.run_own(recover, run, learner, best, baseline)
@@ -135,8 +132,6 @@ class Training:
         """On the compute thread, while the adapters still change nothing."""
         run = self._run
         module = cast("CausalLm", learner.hosted.module)
-        assert isinstance(run.model, HuggingFaceSpec)
-        assert isinstance(run.data, OwnDataSpec)
         model = writer_of(module.eval(), Path(run.model.folder), chat=run.data.chat)
         try:
             if not (prompts := key_prompts(model, corpus)):

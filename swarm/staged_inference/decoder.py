@@ -11,7 +11,7 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from murmura.protocols.run.model import HuggingFaceSpec, LayeredModelSpec
+from murmura.protocols.run.model import LayeredModelSpec
 from murmura.protocols.staged_inference.calls import TOP_LOGITS, Shapes
 from murmura.protocols.staged_inference.sessions import RefusedError
 from murmura.swarm.calls import WireTensor
@@ -19,7 +19,8 @@ from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.device import free_bytes, precision
 from murmura.swarm.hosting.finite import require_finite
 from murmura.swarm.hosting.module import HostedModule
-from murmura.swarm.staged_inference.models import Cache, context_of, open_cache
+from murmura.swarm.kinds.models.base import Cache
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.tensors.wire import from_wire, to_wire
 
 _DEVICE_SHARE: Final = 0.125
@@ -40,25 +41,24 @@ class Decoder:
     ) -> None:
         self.stage = stage
         self.copies: dict[int, Tensor] = {}
-        self._model = model
+        self._kind = model_kind(model)
         self._shapes = shapes
         self._folder = folder
         # Inference mode is faster, but bypasses the blockwise products of compact frozen weights.
-        has_frozen = isinstance(model, HuggingFaceSpec) and model.lora is not None
-        self._no_grad = torch.no_grad if has_frozen else torch.inference_mode
+        self._no_grad = torch.no_grad if model.lora else torch.inference_mode
 
     def measure(self, hosted: HostedModule) -> CacheSize:
         """Decode one token. Raises DataError if the model cannot."""
         (spec,) = self._shapes.inputs(self.stage, 1)
         x = torch.ones(spec.shape, dtype=getattr(torch, spec.dtype))
         cache, _ = self.feed(hosted, None, None, to_wire(x))
-        return CacheSize(context_of(self._model), cache.nbytes)
+        return CacheSize(self._kind.session_context(), cache.nbytes)
 
     def feed(
         self, hosted: HostedModule, cache: Cache | None, step: int | None, sent: WireTensor
     ) -> tuple[Cache, tuple[WireTensor, ...]]:
         """Return the extended cache and the stage's output. Raises RefusedError, NonFiniteError."""
-        cache = cache or open_cache(self._model, hosted.module)
+        cache = cache or self._kind.open_cache(hosted.module)
         with self._parameters(hosted, step), self._no_grad(), precision(hosted.device):
             y = cache.feed(hosted.module, from_wire(sent).to(hosted.device))
             if self.stage + 1 < self._shapes.stages:

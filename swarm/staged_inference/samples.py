@@ -5,31 +5,25 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator, Sequence
 from functools import partial
-from pathlib import Path
 from typing import Any, Final
 
 import trio
 from torch import Tensor
 
 from murmura.protocols.answers import Answers
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
-from murmura.protocols.run.chat import ChatFormat
-from murmura.protocols.run.model import LayeredModelSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.staged_inference.route import GenerationError
 from murmura.swarm.answers.asking import ask_in_turn
 from murmura.swarm.answers.sampled import deadline_after, sampled_answers
-from murmura.swarm.data.corpus.split import Corpus
+from murmura.swarm.data.corpus.split import as_corpus
 from murmura.swarm.data.sequences import RunText
-from murmura.swarm.huggingface.chat import format_of
 from murmura.swarm.huggingface.codec import TokenCodec
-from murmura.swarm.huggingface.language_model import language_model
-from murmura.swarm.inference.byte_model import byte_model
 from murmura.swarm.inference.completion import continue_text
-from murmura.swarm.inference.model import SlidingSession
 from murmura.swarm.inference.sampling import Sampling
-from murmura.swarm.learner.preview import chat_format_of, prompt_of, taught_part
+from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.learner.preview import chat_format_of, prompt_of
 from murmura.swarm.learner.sample import write_sample
 from murmura.swarm.staged_inference.client import GenerationClient
 
@@ -101,17 +95,15 @@ async def score_answers(
 ) -> Answers | None:
     """Score the final model of a run on conversations. Raises GenerationError."""
     deadline_s = deadline_after(training_s)
-    chat = format_of(run.data)
+    chat = run.data.chat
 
     def score() -> Answers | None:
-        assert isinstance(run.model, HuggingFaceSpec)
-        assert isinstance(text, Corpus)
-        assert isinstance(chat, ChatFormat)
+        assert chat is not None
         session = partial(_ThreadSession, client, pinned=True)
-        model = language_model(Path(run.model.folder), session, chat)
+        model = model_kind(run.model).language_model(session, chat)
         assert isinstance(model.codec, TokenCodec)
         return sampled_answers(
-            text,
+            as_corpus(text),
             model.codec.tokenizer,
             chat,
             partial(ask_in_turn, model),
@@ -128,15 +120,10 @@ class _StageWriter:
     def __init__(self, run: RunSpec, text: RunText, client: GenerationClient) -> None:
         self.pinned = False
         self._client = client
-        model = run.model
-        assert isinstance(model, LayeredModelSpec)
-        if isinstance(model, HuggingFaceSpec):
-            self._model = language_model(Path(model.folder), self._open, chat_format_of(run, text))
-        else:
-            self._model = byte_model(partial(SlidingSession, self._open, model.context))
-        tokenizer = getattr(self._model.codec, "tokenizer", None)
-        parts = (text, taught_part(text))
-        self.prompts = [prompt_of(run, part, tokenizer) for part in parts if part is not None]
+        self._model = model_kind(run.model).language_model(self._open, chat_format_of(run, text))
+        self.tokenizer = getattr(self._model.codec, "tokenizer", None)
+        parts = (text, text.taught_part())
+        self.prompts = [prompt_of(run, part, self.tokenizer) for part in parts if part is not None]
 
     def written(self, prompt: str, *, length: int, seed: int | None = None) -> Iterator[str]:
         return continue_text(self._model, prompt, Sampling(seed=seed), length=length)

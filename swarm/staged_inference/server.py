@@ -27,8 +27,8 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.errors import BusyError, ClosedError, NonFiniteError
 from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.kinds.models.base import Cache
 from murmura.swarm.staged_inference.decoder import CacheSize, Decoder
-from murmura.swarm.staged_inference.models import Cache
 from murmura.swarm.staged_inference.tensors import check_untrusted
 
 log = logging.getLogger(__name__)

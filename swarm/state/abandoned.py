@@ -51,7 +51,7 @@ class Abandoned:
         text += (
             f"`murmura checkpoints export PATH --abandoned --step {self.step}` writes that model"
         )
-        if run.security.owner_key and run.data.kind != "script":
+        if run.security.owner_key and not run.data.is_scripted:
             command = f"murmura amend --rewind {self.step}"
             if self.step >= run.training.steps:
                 command = f"murmura amend --rewind {self.step} --steps {self.step + 1}"

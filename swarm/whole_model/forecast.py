@@ -7,14 +7,13 @@ from dataclasses import replace
 from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
-from murmura.protocols.run import ConvnetSpec, DigitsSpec, MlpSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.verification.audit import KEPT_MAX
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import Forecast
 from murmura.swarm.models import footprint
-from murmura.swarm.models.classifier_sizes import classifier_sizes
+from murmura.swarm.models.classifier_sizes import ClassifierSizes, SampleShape
 
-_DIGITS: Final = (1, 8, 8, 10)
-_PIXEL: Final = (1, 1, 1, 2)
 AUDIT_VECTORS: Final = (KEPT_MAX + 2) + 3 * (KEPT_MAX + 1) + 3
 """In a verified run: past outer states; the update, received inputs and mean of each kept exchange
 and the current one; and what one check recomputes and downloads."""
@@ -22,19 +21,15 @@ and the current one; and what one check recomputes and downloads."""
 
 def trained_numbers(run: RunSpec) -> int:
     """Count the trained parameters; 0 if only the model's own code can."""
-    if not isinstance(run.model, footprint.Transformer):
-        return 0
-    return footprint.trained_parameters(run.model, footprint.whole(run.model))
+    model = run.model.transformer
+    return footprint.trained_parameters(model, footprint.whole(model)) if model else 0
 
 
-def _of_classifier(run: RunSpec, shape: tuple[int, int, int, int]) -> Forecast:
-    """Return what an MLP or a convolutional network takes on images of this shape."""
-    model = run.model
-    assert isinstance(model, MlpSpec | ConvnetSpec)
-    parameters, features = classifier_sizes(model, *shape)
+def _of_classifier(run: RunSpec, sizes: ClassifierSizes) -> Forecast:
+    parameters, features = sizes
     vectors = 2 + footprint.optimizer_vectors(run.optimizer)
     vectors += (vectors + AUDIT_VECTORS) * run.security.verify + run.traits.host_vectors
-    size = DTYPE_BYTES[model.dtype]
+    size = DTYPE_BYTES[run.model.dtype]
     activations = size * features * run.training.batch  # a batch is computed at once
     return Forecast(
         "the whole model",
@@ -48,18 +43,17 @@ def _of_classifier(run: RunSpec, shape: tuple[int, int, int, int]) -> Forecast:
 
 def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     """Return what a peer takes; () for a model that only its own code can count."""
-    model = run.model
-    if isinstance(model, MlpSpec | ConvnetSpec):
-        # The size of other images is unknown until they are read, and is checked then.
-        return (_of_classifier(run, (_DIGITS if isinstance(run.data, DigitsSpec) else _PIXEL)),)
-    if not isinstance(model, footprint.Transformer):
+    # Images may be larger, which is checked when they are read.
+    if sizes := model_kind(run.model).classifier_sizes(SampleShape(*run.data.smallest_shape)):
+        return (_of_classifier(run, sizes),)
+    if (model := run.model.transformer) is None:
         return ()
     cut = footprint.whole(model)
     vector = trained_numbers(run) * DTYPE_BYTES[model.dtype]
     weights = footprint.frozen_bytes(model, cut) + vector
     trains = not run.is_zeroth_order  # with a gradient and an optimizer
     worker = weights + trains * vector
-    worker += footprint.temporary_bytes(model, cut) + footprint.buffer_bytes(model)
+    worker += footprint.temporary_bytes(model, cut) + model.buffer_bytes
     device = worker + trains * int(footprint.optimizer_vectors(run.optimizer) * vector)
     shared = int(run.traits.host_vectors * vector) + footprint.copied_bytes(vector)
     shared += footprint.batch_bytes(model, run.training.batch)

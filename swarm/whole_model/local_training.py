@@ -15,6 +15,7 @@ from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.validation import Validation
 from murmura.swarm.answers.final import FinalScore
+from murmura.swarm.data.corpus.split import as_corpus
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.hosting.errors import DeviceError
@@ -23,7 +24,7 @@ from murmura.swarm.learner.answering import score_answers
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.passes import FurtherDevices
-from murmura.swarm.learner.task import Batches, Evaluation, Task, TextTask, open_task
+from murmura.swarm.learner.task import Batches, Evaluation, Task, task_of
 from murmura.swarm.learner.throughput import RecentBatches
 from murmura.swarm.learner.workers.opening import idle_gpus, open_learner
 from murmura.swarm.mode import Progress, RunContext
@@ -69,22 +70,15 @@ class LocalTraining:
 
     async def open_task(self) -> Task:
         """Read the run's data. Raises DataError."""
-        self.task = await self._context.checkpoints.with_room(self._read)
-        return self.task
-
-    async def _read(self) -> Task:
         context = self._context
         self.has_data = False
-        if context.feed is not None:
-            text = await context.feed.opened()
-            task: Task = await trio.to_thread.run_sync(TextTask, self._run, text)
-        else:
-            task = await trio.to_thread.run_sync(
-                lambda: open_task(self._run, path=context.options.data, kept_in=context.folder)
-            )
+        task = await trio.to_thread.run_sync(task_of, self._run, await context.open_data())
         self.has_data = True
         if self._run.has_own_data:
-            self._data_report = await adopt_own_data(task, context)
+            self._data_report = await context.checkpoints.with_room(
+                lambda: adopt_own_data(task, context)
+            )
+        self.task = task
         return task
 
     def build_learner(
@@ -189,10 +183,10 @@ class LocalTraining:
 
     def score_answers(self, parameters: Tensor, training_s: float) -> Answers | None:
         """Score final parameters (n,) within a share of `training_s`. On the compute thread."""
-        if self.learner is None or not isinstance(self.task, TextTask):
+        if self.learner is None or self.task is None or self.task.text is None:
             return None
-        text: Any = self.task.text
-        return score_answers(self._run, text, self.learner.hosted, parameters, training_s)
+        corpus = as_corpus(self.task.text)
+        return score_answers(self._run, corpus, self.learner.hosted, parameters, training_s)
 
     # --- status ---
 

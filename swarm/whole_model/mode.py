@@ -19,7 +19,6 @@ from murmura.protocols.answers import Answers
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord
-from murmura.protocols.run.data import AnyTextSpec
 from murmura.protocols.run.judging import background_of
 from murmura.swarm.answers.final import whole_run_seconds
 from murmura.swarm.calls.endpoints import HEADER_BYTES, Endpoint
@@ -277,7 +276,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     async def _prepare_without_data(self, resources: Resources) -> None:
         """Open the model once the run is over. Never returns if the node has another problem."""
-        if self._local.has_data or not isinstance(self._run.data, AnyTextSpec):
+        if self._local.has_data or not self._run.data.is_text:
             await trio.sleep_forever()
         await self._context.ended()
         self._context.lifecycle.needs_state(self.name, "fetching the final model")

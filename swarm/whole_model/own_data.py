@@ -9,9 +9,9 @@ from typing import Final
 import trio
 
 from murmura.swarm.data.corpus.own import record_validation
-from murmura.swarm.data.corpus.split import Corpus
+from murmura.swarm.data.corpus.split import as_corpus
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.learner.task import Task, TextTask
+from murmura.swarm.learner.task import Task
 from murmura.swarm.mode import RunContext
 
 log = logging.getLogger(__name__)
@@ -21,10 +21,8 @@ _FACT_PASSES_MIN: Final = 15
 
 async def adopt_own_data(task: Task, context: RunContext) -> list[str]:
     """Drop losses that were measured on other data, and return the operator's report. Raises DataError."""
-    assert isinstance(task, TextTask)
-    corpus = task.text
+    corpus = as_corpus(task.text)
     quota = task.quota
-    assert isinstance(corpus, Corpus)
     assert quota is not None
     report = [
         *corpus.report,

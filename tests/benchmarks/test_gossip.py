@@ -17,7 +17,7 @@ from murmura.protocols.run import MlpSpec
 from murmura.swarm.data.digits import read_digits
 from murmura.swarm.data.partition import partition
 from murmura.swarm.data.samples import Split, standardised
-from murmura.swarm.models.classifier import SampleShape
+from murmura.swarm.models.classifier_sizes import SampleShape
 from murmura.swarm.models.mlp import build
 
 SPEC = MlpSpec(kind="mlp", layers=3, width=16)

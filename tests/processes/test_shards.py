@@ -14,7 +14,7 @@ from benchmarks.pretraining.steps import STEPS, read_steps, tokens_repeated
 from benchmarks.utilization.records import RECORDS, SAMPLE_S
 from murmura.node.control.local import MURMURA, LocalNode
 from murmura.node.run.file import read_run_file
-from murmura.swarm.data.shards.opening import open_shards
+from murmura.swarm.kinds.opening import open_text
 from tests.processes.test_amendments import until
 from tests.swarm.data.shards.corpora import write_corpus, write_tokenizer
 
@@ -51,7 +51,7 @@ def test_a_repaired_shard_a_resume_and_an_amendment_continue_the_pass(tmp_path_f
     environ |= {RECORDS: str(folder / "records"), STEPS: str(folder / "steps")}
     new = [*MURMURA, "new", str(corpus), *options, "--passes", "0.7", "--batch", "8"]
     run_file.write_bytes(subprocess.check_output(new, env=environ))
-    text = open_shards(read_run_file(run_file))
+    text = open_text(read_run_file(run_file))
     late = corpus / text.store.shards[text.order.shards_in(1)[0]].name
     original = late.read_bytes()
     late.write_bytes(original.replace(b"1", b"2"))

@@ -85,10 +85,11 @@ class PhaseFiles:
             await trio.sleep_forever()
         if (
             config.train
-            and isinstance(run.data, ExamplesSpec)
+            and run.data.is_replaceable
             and run.data != self._transfers.membership.run.data
         ):
-            await self._get_text(run.data, RunEnd(self._transfers, self._checkpoints, run))
+            data = run.data.require(ExamplesSpec)
+            await self._get_text(data, RunEnd(self._transfers, self._checkpoints, run))
         await self._get_parameters(chain.phase)
 
     async def _get_parameters(self, phase: Phase) -> None:

@@ -189,8 +189,7 @@ def _request(given: dict[str, Any], chain: Chain, daemon: Daemon | None) -> Requ
     if "context" in given and "data" not in given:
         raise click.UsageError("--context requires --data")
     if given.get("data"):
-        chosen = (getattr(chain.run.data, key, "") for key in ("subset", "train_split"))
-        place = data_on_disk(given["data"], *chosen)
+        place = data_on_disk(given["data"], chain.run.data.subset, chain.run.data.train_split)
         given["data"] = str(Path(place).expanduser().absolute())
     for name in given.keys() & _PEER_OPTIONS:
         ids = (daemon("resolve", peer=p)["peer_id"] if daemon else p for p in given[name])

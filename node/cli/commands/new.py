@@ -360,8 +360,8 @@ def _is_current(run_file: Path) -> bool:
     """Check a run file's hashes with the readers of its own data kind. Raises NodeError."""
     from murmura.node.run.file import read_run_file
     from murmura.protocols.run import HuggingFaceSpec
-    from murmura.swarm.data.corpus.source import text_mismatch
     from murmura.swarm.data.errors import DataError
+    from murmura.swarm.kinds.opening import text_mismatch
     from murmura.swarm.model_files.folder import check_files
 
     run = read_run_file(run_file, known=lambda _: True)

@@ -24,7 +24,6 @@ from murmura.node.training.mode_duty import DutyService
 from murmura.node.training.service import TrainingService
 from murmura.protocols.bans import BAN_S
 from murmura.protocols.ids import PeerID
-from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.mode import NotReadyError
 from murmura.swarm.model_files.folder import is_gguf
@@ -167,9 +166,7 @@ class _Commands:
                 "create it, or choose another path",
             )
         spec = self._participation.membership.spec
-        is_folder = (
-            spec is not None and isinstance(spec.model, HuggingFaceSpec) and not is_gguf(path)
-        )
+        is_folder = spec is not None and spec.model.directory and not is_gguf(path)
         there = trio.Path(path)
         if await there.exists() and not await (there.is_dir if is_folder else there.is_file)():
             what = "folder" if is_folder else "file"

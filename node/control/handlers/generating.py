@@ -52,7 +52,7 @@ async def _describe(participation: Participation, params: Params) -> dict[str, A
     return {
         "step": _client(participation).swarm().step,
         "run": participation.run.canonical_bytes(),
-        "folder": str(await trio.Path(getattr(model, "folder", "")).absolute()),
+        "folder": str(await trio.Path(model.folder).absolute()),
     }
 
 

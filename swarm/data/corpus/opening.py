@@ -1,4 +1,4 @@
-"""Open a run's text for training, whatever its model. Shards are opened by `swarm.data.shards`."""
+"""Tokenize, cache and split the examples of a run."""
 
 from __future__ import annotations
 
@@ -6,72 +6,27 @@ import hashlib
 import io
 import tempfile
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 from typing import IO, Final, cast
 
-from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, OwnDataSpec, RunSpec, TextSpec
+from murmura.protocols.run import ExamplesSpec, RunSpec
 from murmura.swarm.data.chat.render import UnsupportedError
-from murmura.swarm.data.corpus.encoding import ByteEncoder, Encoder, TokenEncoder
+from murmura.swarm.data.corpus.encoding import Encoder
 from murmura.swarm.data.corpus.origins import Origins
-from murmura.swarm.data.corpus.own import open_own
 from murmura.swarm.data.corpus.source import run_records
 from murmura.swarm.data.corpus.split import Corpus, split_store
 from murmura.swarm.data.corpus.store import Store, StoreWriter
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.legacy.sampler import TokenStream
-from murmura.swarm.data.legacy.text import read_run_text
-from murmura.swarm.data.sequences import RunText
 from murmura.swarm.state.files import replacing
-from murmura.swarm.tokenizers.loading import load_tokenizer
 
 _CACHE: Final = "tokens-examples-1"
 
 
-def open_text(
-    run: RunSpec,
-    *,
-    path: str = "",
-    kept_in: Path | None = None,
-    memory_max_bytes: int | None = None,
-    origins: Origins | None = None,
-) -> RunText:
-    """Read and verify the run's text. Raises DataError.
-
-    Args:
-      path: where the text is, if not where the run file says.
-      kept_in: this run's own directory, which caches the tokens for the next start.
-      origins: receives the files and lines of a corpus, which is then not read from the cache.
-    """
-    data = run.data
-    model = run.model
-    assert isinstance(data, TextSpec | OwnDataSpec)
-    if not isinstance(model, HuggingFaceSpec):
-        if isinstance(data, ExamplesSpec | OwnDataSpec):
-            return _open_corpus(run, ByteEncoder(), path, kept_in, origins)
-        text = read_run_text(data, path=path, memory_max_bytes=memory_max_bytes)
-        return TokenStream(text.data, data)
-    from murmura.swarm.huggingface.opening import check_model, open_tokens  # loads torch
-    from murmura.swarm.huggingface.targets import check_targets
-
-    if isinstance(data, ExamplesSpec | OwnDataSpec):
-        tokenizer = load_tokenizer(check_model(model))
-        check_targets(model)
-        return _open_corpus(run, TokenEncoder(model, tokenizer, data.chat), path, kept_in, origins)
-    return TokenStream(open_tokens(model, data, path=path, kept_in=kept_in), data)
-
-
-def _open_corpus(
+def open_examples(
     run: RunSpec, encoder: Encoder, path: str, kept_in: Path | None, origins: Origins | None
 ) -> Corpus:
-    data = run.data
-    context = getattr(run.model, "context", 1)
-    if isinstance(data, OwnDataSpec):
-        data = replace(data, pattern=path or data.pattern)
-        return open_own(
-            data, encoder, context, kept_in, holds_out=not run.teaches_facts, origins=origins
-        )
-    assert isinstance(data, ExamplesSpec)
+    """`swarm.kinds.data.base.Reading` describes the last three arguments. Raises DataError."""
+    data = run.data.require(ExamplesSpec)
     try:
         store = _open_store(data, encoder, path, kept_in, _cache_name(run, data), origins)
     except OSError as error:
@@ -79,7 +34,7 @@ def _open_corpus(
     corpus = split_store(
         store,
         start=encoder.start,
-        context=context,
+        context=run.model.context,
         held_out=data.held_out,
         seed=run.seed,
         stable=data.split,

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol
 
 import numpy as np
-from numpy.typing import NDArray
 
 from murmura.protocols.frames import TensorSpec
 from murmura.swarm.data.corpus.order import sample_at
 from murmura.swarm.data.corpus.store import key_of
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.sequences import IGNORED, PADDING, Batching, TokenBatch
+from murmura.swarm.data.sequences import IGNORED, PADDING, Batching, Row, TokenBatch
 
 if TYPE_CHECKING:
     from murmura.swarm.data.corpus.split import Corpus, Sequences
 
-Row: TypeAlias = Sequence[int] | NDArray[np.int32]
 
 FILLER: Final = (~0, ~0)
 """Completes the last validation batch. It has no targets."""
@@ -95,6 +93,7 @@ class WindowSampler:
     """Windows of `context` bytes, with targets shifted by one, for training from scratch."""
 
     def __init__(self, corpus: Corpus, batching: Batching) -> None:
+        self.mean_length = batching.context
         self._batching = batching
         self._training = _Ring(corpus.tokens, corpus.training, batching.context)
         self._validation = _Ring(corpus.tokens, corpus.validation, batching.context)

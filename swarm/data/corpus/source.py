@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 import hashlib
-import io
-import os
 from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO, cast
 
-from murmura.protocols.run import DataSpec, ExamplesSpec, TextSpec
+from murmura.protocols.run import ExamplesSpec
 from murmura.swarm.data.errors import DATA_SETTING, OWN_DATA_HINT, DataError
 from murmura.swarm.data.examples.example import Conversation, Record
 from murmura.swarm.data.examples.prepared import line_of, read_prepared
 from murmura.swarm.data.examples.reading import read_records
 from murmura.swarm.data.examples.report import Report
-from murmura.swarm.data.legacy.text import read_run_text
-from murmura.swarm.state.files import replacing
 
 
 class ExamplesMismatchError(DataError):
@@ -33,6 +28,13 @@ def run_records(spec: ExamplesSpec, path: str = "") -> Iterator[Record]:
             yield from read_prepared(file)
     else:
         yield from _verified(spec, place, earlier=_needs_earlier_reader(spec, place))
+
+
+def check_examples(spec: ExamplesSpec, path: str = "") -> None:
+    """Raise DataError unless `run_records` would find the run's examples."""
+    place = _place(spec, path)
+    if not _is_prepared(Path(place), spec):
+        _needs_earlier_reader(spec, place)
 
 
 def _place(spec: ExamplesSpec, path: str) -> str:
@@ -80,41 +82,6 @@ def plain_text_hash(spec: ExamplesSpec, place: str, report: Report) -> str:
             )
         digest.update(line_of(record))
     return digest.hexdigest()
-
-
-def write_prepared(
-    spec: TextSpec, into: BinaryIO, *, path: str = "", memory_max_bytes: int | None = None
-) -> None:
-    """Write a run's data of any text kind in the form that peers download. Raises DataError."""
-    if isinstance(spec, ExamplesSpec):
-        into.writelines(map(line_of, run_records(spec, path)))
-    else:
-        read_run_text(spec, path=path, memory_max_bytes=memory_max_bytes, into=into)
-
-
-def save_prepared(
-    spec: TextSpec, target: Path, *, path: str = "", memory_max_bytes: int | None = None
-) -> None:
-    """Like `write_prepared`, to a file that is replaced atomically. Raises DataError, OSError."""
-    with replacing(target) as raw:
-        file = io.BufferedWriter(cast("io.RawIOBase", raw))
-        try:
-            write_prepared(spec, file, path=path, memory_max_bytes=memory_max_bytes)
-        finally:
-            file.detach()
-
-
-def text_mismatch(spec: DataSpec, path: str = "") -> str:
-    """Return why the files are not the run's text. Empty if they are, and for other kinds of data."""
-    try:
-        if isinstance(spec, ExamplesSpec) and not _is_prepared(Path(_place(spec, path)), spec):
-            _needs_earlier_reader(spec, _place(spec, path))
-        elif isinstance(spec, TextSpec):
-            with Path(os.devnull).open("wb") as nowhere:
-                write_prepared(spec, nowhere, path=path)
-    except DataError as error:
-        return str(error)
-    return ""
 
 
 def _is_prepared(path: Path, spec: ExamplesSpec) -> bool:

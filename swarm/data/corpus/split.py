@@ -17,6 +17,7 @@ from murmura.swarm.data.corpus.samplers import ExampleSampler, WindowSampler
 from murmura.swarm.data.corpus.store import Entry, Store, key_of
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.sequences import Batching, Sampler
+from murmura.swarm.data.source import RunData
 
 Sequences: TypeAlias = NDArray[np.void]
 """A structured array with the fields of `Entry`."""
@@ -77,6 +78,12 @@ class Corpus:
         first = (self.validation if len(self.validation) else self.training)[0]
         return self.read(first), not first["is_text"]
 
+    def taught_part(self) -> Corpus | None:
+        taught = self.training[~self.training["is_text"]]
+        if not (len(taught) and len(self.validation)):
+            return None
+        return replace(self, training=taught, validation=taught[:0])
+
     def read(self, sequence: np.void) -> list[int]:
         """Return a sequence's tokens, with `~t` for those that are not learned."""
         start = [~token for token in self.start] if sequence["is_text"] else []
@@ -88,6 +95,12 @@ class Corpus:
         for start, length in zip(sequences["start"], sequences["length"], strict=True):
             digest.update(self.tokens[start : start + length])
         return digest.digest()
+
+
+def as_corpus(data: RunData | None) -> Corpus:
+    """Narrow the type, for a run whose data settings have `row_files`."""
+    assert isinstance(data, Corpus)
+    return data
 
 
 def keys_digest(sequences: Sequences) -> bytes:

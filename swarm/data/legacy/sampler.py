@@ -52,6 +52,7 @@ class Dataset:
         self._seed = seed.to_bytes(8, "little")
         self._sequences = sequences
         self._context = context
+        self.mean_length = context
         self._answers_of = answers_of
         self._counted: tuple[tuple[bytes, int], float] | None = None
         """Cached mean of answer tokens per sequence, for the last requested step."""
@@ -72,6 +73,9 @@ class Dataset:
     def held_out_batch(self, index: int) -> TokenBatch:
         """Return validation microbatch `index`. It is the same at every step, so losses are comparable."""
         return self._batch(b"held-out", self.held_out_range, 0, index)
+
+    def batch_at(self, positions: Sequence[int]) -> TokenBatch:
+        raise DataError("the samples of an older data kind have no order")
 
     def _batch(self, purpose: bytes, part: range, step: int, index: int) -> TokenBatch:
         context = self._context
@@ -130,6 +134,9 @@ class TokenStream:
             held_out=self.spec.held_out,
             answers_of=batches if isinstance(self.spec, ChatsSpec) else None,
         )
+
+    def taught_part(self) -> None:
+        return None
 
     def validation_start(self) -> tuple[Sequence[int], bool]:
         start = len(self.tokens) - int(len(self.tokens) * self.spec.held_out)

@@ -89,15 +89,7 @@ def read_run_text(
     if isinstance(spec, DocumentsSpec) and (kept := _as_it_is(Path(where), spec, into)):
         return kept
     if isinstance(spec, DocumentsSpec):
-        found = read_documents(
-            where,
-            bytes_max=spec.bytes_max,
-            memory_max_bytes=memory_max_bytes,
-            encoding=spec.encoding,
-            column=spec.column,
-            turns=spec.turns if isinstance(spec, ChatsSpec) else None,
-            into=into,
-        )
+        found = documents_of(spec, where, memory_max_bytes=memory_max_bytes, into=into)
         text = Text(found.data, found.sha256, len(found.taken))
         note = _differing(found)
     else:
@@ -110,6 +102,25 @@ def read_run_text(
             where=where, expected=spec.sha256, found=text.sha256, files=text.files, note=note
         )
     return text
+
+
+def documents_of(
+    spec: DocumentsSpec,
+    where: str,
+    *,
+    memory_max_bytes: int | None = None,
+    into: BinaryIO | None = None,
+) -> Documents:
+    """Read files as these settings say, whatever their hash. Raises DataError."""
+    return read_documents(
+        where,
+        bytes_max=spec.bytes_max,
+        memory_max_bytes=memory_max_bytes,
+        encoding=spec.encoding,
+        column=spec.column,
+        turns=spec.turns if isinstance(spec, ChatsSpec) else None,
+        into=into,
+    )
 
 
 def _as_it_is(path: Path, spec: DocumentsSpec, into: BinaryIO | None) -> Text | None:

@@ -45,7 +45,7 @@ T = TypeVar("T")
 
 
 class Feed:
-    """One node's supply of rows. All methods are for the event loop."""
+    """The `DataSource` of a sharded corpus. All methods are for the event loop."""
 
     def __init__(self) -> None:
         self._text: ShardedText | None = None

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import shutil
-import tempfile
-import weakref
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -47,27 +44,6 @@ class CorpusMismatchError(DataError):
     def __init__(self, place: str, shards: tuple[NamedFile, ...]) -> None:
         super().__init__(f"the {len(shards):,} shards of {place} are not those of this run")
         self.shards = shards
-
-
-def open_shards(run: RunSpec, place: str = "") -> ShardedText:
-    """Open a corpus without a node: from this machine or the Hub, with a temporary cache.
-
-    Raises DataError.
-    """
-    data = run.data
-    assert isinstance(data, ShardsSpec)
-    place = place or data.pattern
-    folder = Path(tempfile.mkdtemp(prefix="murmura-shards-"))
-    try:
-        sources = sources_of(data, place)
-        shards = stored_list(data, folder) or rebuilt_list(data, place, sources.hub)
-        opening = Opening(run, shards, sources, folder, cache_bytes=CACHE_BYTES)
-        opening.finish()
-    except BaseException:
-        shutil.rmtree(folder)
-        raise
-    weakref.finalize(opening.text, shutil.rmtree, folder, ignore_errors=True)
-    return opening.text
 
 
 def sources_of(
@@ -133,7 +109,7 @@ def tokens_digest(encoder: TokenEncoder, text_path: Path) -> str:
 class Opening:
     """A corpus that may still lack its validation rows, so that a caller can fetch their shards.
 
-    The constructor and methods block, and raise DataError.
+    The constructor and methods block, and raise DataError. The caller has verified the model's files.
     """
 
     def __init__(
@@ -146,15 +122,12 @@ class Opening:
         cache_bytes: int,
         reserved_bytes: int = 0,
     ) -> None:
-        from murmura.swarm.huggingface.opening import check_model  # loads torch
-
-        data = run.data
-        model = run.model
-        assert isinstance(data, ShardsSpec)
-        assert isinstance(model, HuggingFaceSpec)
+        data = run.data.require(ShardsSpec)
+        model = run.model.require(HuggingFaceSpec)
+        tokenizer = load_tokenizer(Path(model.folder).expanduser())
         self._data = data
         self._path = folder / _VALIDATION
-        self._encoder = encoder = TokenEncoder(model, load_tokenizer(check_model(model)), None)
+        self._encoder = encoder = TokenEncoder(model, tokenizer, None)
         validation, self._skipped = _stored_validation(self._path)
         self._new_order = partial(Order, shards, data, context=model.context, seed=run.seed)
         order = self._new_order(unreadable=self._skipped)

@@ -58,6 +58,9 @@ class ShardedText:
         """Only the validation tokens are always present."""
         return np.concatenate(self.validation).data
 
+    def taught_part(self) -> None:
+        return None
+
     def validation_start(self) -> tuple[Sequence[int], bool]:
         return self.validation[0].tolist(), False
 

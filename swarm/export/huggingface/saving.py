@@ -9,7 +9,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.swarm.export.model_files.config import export_config
 from torch import Tensor
 
 from murmura.protocols.run import (
@@ -25,6 +24,7 @@ from murmura.protocols.schema import encode_for_peers
 from murmura.swarm.data.chat.plain import plain_template_for
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.huggingface.composite import as_published
+from murmura.swarm.export.huggingface.config import export_config
 from murmura.swarm.export.huggingface.precision import check_dtype, converted, stored_dtype
 from murmura.swarm.export.huggingface.shards import STAGING, write_shards
 from murmura.swarm.export.huggingface.trained import TrainedModel

@@ -9,11 +9,11 @@ import msgpack
 import torch
 from torch import Tensor
 
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.run.spec import run_from_plain
 from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
 from murmura.swarm.learner.batch import Batch, ExampleBatch
-from murmura.swarm.models.classifier import SampleShape
+from murmura.swarm.models.classifier_sizes import SampleShape
 from murmura.swarm.tensors.wire import bytes_of
 
 
@@ -31,10 +31,9 @@ class Setup:
     speedups: Speedups = NO_SPEEDUPS
 
     def to_plain(self) -> dict[str, Any]:
-        model = self.run.model
         return {
             "run": self.run.canonical_bytes(),
-            "model_folder": model.folder if isinstance(model, HuggingFaceSpec) else "",
+            "model_folder": self.run.model.folder,
             "seed": str(self.seed),  # may not fit in 64 bits
             "sample_shape": self.sample_shape and astuple(self.sample_shape),
             "spare_bytes": self.spare_bytes,
@@ -46,10 +45,8 @@ class Setup:
     def from_plain(cls, plain: dict[str, Any]) -> Self:
         run = run_from_plain(msgpack.unpackb(plain["run"]))
         shape = plain["sample_shape"]
-        if isinstance(run.model, HuggingFaceSpec):
-            run = replace(run, model=replace(run.model, folder=plain["model_folder"]))
         return cls(
-            run=run,
+            run=replace(run, model=run.model.located_at(plain["model_folder"])),
             seed=int(plain["seed"]),
             sample_shape=shape and SampleShape(*shape),
             spare_bytes=plain["spare_bytes"],

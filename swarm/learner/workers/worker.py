@@ -10,7 +10,7 @@ import torch
 from murmura.swarm.hosting.channel import Channel, Message
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.module import HostedModule
-from murmura.swarm.kinds.models.registry import build_whole
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.learner.acceleration import Acceleration
 from murmura.swarm.learner.microbatches import Microbatches
 from murmura.swarm.learner.passes import NoOptimizer, Passes
@@ -60,7 +60,7 @@ def _load(setup: Setup, device: str) -> Passes:
         module = task.build(setup.seed)
         at_once = task.at_once
     else:
-        module = build_whole(run.model, setup.sample_shape, setup.seed)
+        module = model_kind(run.model).build_classifier(setup.sample_shape, setup.seed)
         at_once = None
     hosted = HostedModule(module, NoOptimizer, device=device)
     loss = task.loss if setup.sample_shape is None else classification_loss

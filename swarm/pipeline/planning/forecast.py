@@ -16,7 +16,7 @@ from murmura.swarm.pipeline.transfer.shapes import as_sent, input_spec, stage_cu
 
 def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     """Return each stage's memory forecast, or () for a model whose size only its own code can compute."""
-    if not isinstance(run.model, footprint.Transformer):
+    if run.model.transformer is None:
         return ()
     return tuple(
         replace(forecast_of(run, stage_cut(run, stage)), name=f"stage {stage}", stage=stage)
@@ -26,12 +26,12 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
 
 def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
     """Return the memory forecast for a stage with these layers."""
-    model = run.model
-    assert isinstance(model, footprint.Transformer)
+    model = run.model.transformer
+    assert model is not None
     vector = footprint.trained_parameters(model, cut) * DTYPE_BYTES[model.dtype]
     weights = footprint.frozen_bytes(model, cut) + vector
     device = weights + 2 * vector  # the accumulated gradient, and that of the current call
-    device += footprint.buffer_bytes(model)
+    device += model.buffer_bytes
     host = int((1 + footprint.optimizer_vectors(run.optimizer)) * vector)  # and the reduced one
     host += footprint.copied_bytes(vector)
     activations = footprint.Activations.of(model, cut)

@@ -31,8 +31,8 @@ def placement_of(
 
 def checkpoint_bytes(run: RunSpec) -> int:
     """Estimate the largest stage's checkpoint. All stages space theirs by it, so they write the same steps."""
-    model = run.model
-    if not isinstance(model, footprint.Transformer):
+    model = run.model.transformer
+    if model is None:
         return 1  # unknown, but equal for all stages
     cuts = (stage_cut(run, stage) for stage in range(pipeline_of(run).stages))
     vector = (

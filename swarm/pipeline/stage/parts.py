@@ -7,10 +7,9 @@ from collections.abc import Mapping
 from torch import Tensor
 
 from murmura.protocols.frames import TensorSpec
-from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting.module import STEP
-from murmura.swarm.kinds.models.registry import build_outline
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
 from murmura.swarm.state.part import Part
@@ -44,12 +43,5 @@ def stage_specs(hosted: HostedStage) -> dict[str, TensorSpec]:
 
 def parameter_specs(run: RunSpec, stage: int) -> dict[str, TensorSpec]:
     """Describe a stage's trained parameters without loading it. Raises DataError."""
-    model = pipeline_of(run).model
-    cut = stage_cut(run, stage)
-    if isinstance(model, HuggingFaceSpec):
-        from murmura.swarm.huggingface.opening import stage_outline
-
-        named = stage_outline(model, cut).named_parameters()
-    else:
-        named = build_outline(model, cut).named_parameters()
+    named = model_kind(run.model).build_outline(stage_cut(run, stage)).named_parameters()
     return expected_specs({name: p for name, p in named if p.requires_grad})

@@ -35,7 +35,7 @@ from murmura.protocols.pipeline.messages import HeldState
 from murmura.protocols.pipeline.progress import work_s_max
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import Record
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.state import (
     DonorsLeft,
     Effect,
@@ -383,7 +383,7 @@ class StageState:
         """Build the stage's module with the run's initial weights."""
         had_stage = self.host is not None
         self.host = None
-        if isinstance(self._run_spec.model, HuggingFaceSpec):
+        if self._run_spec.model.directory is not None:  # its weights may take long to load
             if had_stage:  # its modules refer to each other, and two stages may not fit
                 await self._compute.run_own(gc.collect)
             specs = await self._compute.run_own(parameter_specs, self._run_spec, stage)

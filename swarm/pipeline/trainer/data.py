@@ -6,12 +6,12 @@ from pathlib import Path
 from typing import TypeVar
 
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec, TextSpec
+from murmura.protocols.run import RunSpec, TextSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.sampler import Dataset
 from murmura.swarm.data.sequences import Batching, RunText, Sampler
-from murmura.swarm.kinds.opening import open_run_text
-from murmura.swarm.model_files.config import open_config
+from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.kinds.opening import open_text
 
 DatasetT = TypeVar("DatasetT", bound=Dataset)
 
@@ -19,15 +19,15 @@ DatasetT = TypeVar("DatasetT", bound=Dataset)
 def dataset_of(text: bytes | memoryview, run: RunSpec, shape: type[DatasetT]) -> DatasetT:
     """Return the run's dataset over this text, with one microbatch per batch. Raises DataError."""
     pipeline = pipeline_of(run)
-    assert isinstance(pipeline.data, TextSpec)
+    data = run.data.require(TextSpec)
     return shape(
         text,
         seed=run.seed,
         sequences=pipeline.sequences,
         context=pipeline.model.context,
-        held_out=pipeline.data.held_out,
+        held_out=data.held_out,
         answers_of=(pipeline.microbatches, pipeline.evaluation_microbatches)
-        if isinstance(pipeline.data, ChatsSpec)
+        if data.chat_format
         else None,
     )
 
@@ -44,19 +44,14 @@ def load_dataset(
     Args:
       kept_in: A directory that caches the prepared data for the next start.
     """
-    text = open_run_text(run, path=path, kept_in=kept_in, memory_max_bytes=memory_max_bytes)
+    text = open_text(run, path=path, kept_in=kept_in, memory_max_bytes=memory_max_bytes)
     return microbatches_over(text, run, path)
 
 
 def microbatches_over(text: RunText, run: RunSpec, path: str = "") -> Sampler:
     """Return the run's microbatches of a text that was read from `path`. Raises DataError."""
     pipeline = pipeline_of(run)
-    if isinstance(run.model, HuggingFaceSpec) and run.has_examples:
-        from murmura.swarm.huggingface.loss import check_loss_in_pipeline  # loads torch
-        from murmura.swarm.huggingface.targets import check_stage_targets
-
-        check_loss_in_pipeline(open_config(Path(run.model.folder).expanduser()))
-        check_stage_targets(run.model, pipeline.stages, pipeline.layers)
+    model_kind(run.model).check_stages(run.data, pipeline.stages, pipeline.layers)
     batching = Batching(
         seed=run.seed,
         context=pipeline.model.context,

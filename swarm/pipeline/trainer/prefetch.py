@@ -1,4 +1,4 @@
-"""Connects the steps of a pipeline to the feed of its sharded corpus."""
+"""Connects the steps of a pipeline to its data source."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import trio
 
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.data.shards.feed import Feed
+from murmura.swarm.data.source import DataSource
 
 _AHEAD_TOKENS: Final = 1 << 20
 _AHEAD_STEPS: Final = 3
@@ -18,8 +18,8 @@ _POLL_S: Final = 1.0
 class Prefetch:
     """Steps count from 1. Every node prepares all microbatches, since it may train or check any."""
 
-    def __init__(self, feed: Feed, run: RunSpec) -> None:
-        self._feed = feed
+    def __init__(self, source: DataSource, run: RunSpec) -> None:
+        self._source = source
         self._batch = run.training.batch
         self._end = run.training.steps * self._batch
         self._ahead = max(
@@ -32,18 +32,18 @@ class Prefetch:
         start = self._positions(step).start
         if step != self._followed:
             self._followed = step
-            self._feed.expect([range(start, min(self._end, start + self._ahead))], end=self._end)
+            self._source.expect([range(start, min(self._end, start + self._ahead))], end=self._end)
         return start >= self._end or self.has(step)
 
     def has(self, step: int) -> bool:
         """Tell whether a step's batches can be read without blocking, for any step that a peer names."""
         positions = self._positions(step)
-        return 0 <= positions.start < self._end and self._feed.has(positions)
+        return 0 <= positions.start < self._end and self._source.has(positions)
 
     async def ready(self, step: int) -> None:
         """Wait until `has` is true. A step after the last is only for validation."""
         if self._positions(step).start < self._end:
-            await self._feed.ready(self._positions(step))
+            await self._source.ready(self._positions(step))
 
     async def ready_soon(self, step: int) -> None:
         """Like `ready`, but return early, since other trainers may finish the step meanwhile."""

@@ -111,7 +111,7 @@ class TrainerShell:
         self.run = run
         self.dataset: Sampler | None = None
         self.prefetch: Prefetch | None = None
-        """Set if the dataset is sharded, so that a step's batches may not be here yet."""
+        """Waits for a step's batches. Without it, the dataset must have them all."""
         self.diverged = False
         """A stage has reported divergence since the last step."""
         self._me = me

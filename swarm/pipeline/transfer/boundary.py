@@ -11,7 +11,7 @@ from torch import Tensor
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.swarm.averaging.codecs import CODECS, Codec, Int8
 from murmura.swarm.calls import WireTensor
 from murmura.swarm.data.sequences import IGNORED
@@ -59,8 +59,8 @@ class Boundary:
 
     def _check_tokens_untrusted(self, tokens: Tensor, what: str) -> None:
         """Refuse tokens that would index outside the model's matrices. Raises RemoteProtocolError."""
-        model = self._run.model
-        if not isinstance(model, HuggingFaceSpec):
+        model = pipeline_of(self._run).model
+        if not model.has_tokenizer:  # every byte is valid
             return
         valid = tokens < model.vocabulary
         if what != "targets":

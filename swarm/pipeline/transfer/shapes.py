@@ -56,7 +56,7 @@ def as_sent(run: RunSpec, tensor: TensorSpec) -> tuple[TensorSpec, ...]:
 def target_spec(run: RunSpec, microbatches: int, length: int = 0) -> TensorSpec:
     """Return (B, T), for the next-token targets. They are uint8 for byte-level models."""
     pipeline = pipeline_of(run)
-    dtype = getattr(pipeline.model, "TOKENS", "uint8")
+    dtype = pipeline.model.TOKENS
     return TensorSpec(dtype, (microbatches * pipeline.sequences, length or pipeline.model.context))
 
 
@@ -69,7 +69,7 @@ def microbatches_of(run: RunSpec, sequences: int) -> int:
 def _activation_spec(run: RunSpec, microbatches: int, length: int = 0) -> TensorSpec:
     pipeline = pipeline_of(run)
     model = pipeline.model
-    link = getattr(model, "link", None)
+    link = model.link
     width = model.width if link is None else link.width
     return TensorSpec(
         model.dtype, (microbatches * pipeline.sequences, length or model.context, width)

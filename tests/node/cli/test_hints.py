@@ -14,7 +14,7 @@ import pytest
 from murmura.node import exit_codes
 from murmura.node.cli.entry import ALIASES, murmura, run
 from murmura.node.run.file import read_run_file
-from murmura.swarm.data.corpus.opening import open_text
+from murmura.swarm.kinds.opening import open_text
 
 ROOT = Path(__file__).parents[3]
 FLAG = re.compile(r"(?<![\w-])--[a-z][a-z0-9-]*")

@@ -12,7 +12,7 @@ from murmura.node.create import scaling_rules
 from murmura.node.create.architecture import llama_of_size
 from murmura.node.errors import ConfigError
 from murmura.protocols.run import run_from_plain
-from murmura.swarm.data.shards.opening import open_shards
+from murmura.swarm.kinds.opening import open_text
 from tests.swarm.data.shards.conftest import serve as serve
 from tests.swarm.data.shards.corpora import (
     documents,
@@ -81,7 +81,7 @@ def test_a_run_on_mixed_formats_has_the_recipe_and_a_close_estimate(tmp_path, to
     said = capsys.readouterr().err
     assert "an estimated" in said
     assert "Warning: the run repeats its data" in said
-    text = open_shards(run)
+    text = open_text(run)
     text.rows(range(text.order.pass_rows))
     assert text.order.pass_rows * 64 == run.data.training_tokens
     assert run.data.training_tokens == pytest.approx(text.tokens_read, rel=0.12)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 import trio
@@ -15,7 +14,6 @@ from murmura.node.lifecycle.state import NodeLifecycle
 from murmura.node.monitoring.terminal import (
     end_lines,
     first_lines,
-    has_chat_format,
     progress_line,
     replaces_log,
 )
@@ -68,8 +66,8 @@ def test_the_end_of_a_run_on_conversations_has_the_score_and_suggests_chat() -> 
 def test_only_a_run_on_conversations_has_a_chat_format() -> None:
     turns = TurnsSpec(answer="A:", end=".")
     data = ChatsSpec(kind="chats", pattern="faq.csv", sha256="0" * 64, turns=turns)
-    assert has_chat_format(SimpleNamespace(data=data))
-    assert not has_chat_format(tiny_run())
+    assert data.has_roles
+    assert not tiny_run().data.has_roles
 
 
 def test_the_terminal_does_not_call_a_training_node_serving(caplog) -> None:

@@ -15,8 +15,8 @@ from murmura.node.run.file import options_of, refused_pattern, run_from_plain
 from murmura.node.run.forecast import check_fits, forecast_lines, forecasts
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.kinds.models.registry import build_whole
-from murmura.swarm.models.classifier import SampleShape
+from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.models.classifier_sizes import SampleShape
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.whole_model.forecast import AUDIT_VECTORS
 
@@ -128,5 +128,5 @@ def test_a_huge_batch_is_refused(mode: str, model: Any, data: Any) -> None:
 def test_a_classifier_is_counted_as_torch_builds_it(model: Any) -> None:
     plain = {"name": "x", "mode": "gossip", "model": model, "data": DIGITS}
     run = run_from_plain(plain, source="test")
-    built = build_whole(run.model, SampleShape(1, 8, 8, 10), 0)
+    built = model_kind(run.model).build_classifier(SampleShape(1, 8, 8, 10), 0)
     assert forecasts(run)[0].parameters == sum(p.numel() for p in built.parameters())

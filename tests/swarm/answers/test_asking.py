@@ -10,9 +10,9 @@ from murmura.protocols.answers import Score
 from murmura.swarm.answers import sampled
 from murmura.swarm.answers.asking import ask_in_turn, ask_together, batches_of
 from murmura.swarm.answers.questions import Question, conversations, questions_in
-from murmura.swarm.data.corpus.opening import open_text
 from murmura.swarm.huggingface.network import build_whole
 from murmura.swarm.huggingface.text_model import writer_of
+from murmura.swarm.kinds.opening import open_text
 from tests.swarm.data.corpus.runs import faq, new, write_rows
 from tests.swarm.huggingface.folders import make_folder, transformers
 

@@ -15,8 +15,9 @@ from murmura.protocols.run.spec import run_from_plain
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.huggingface.saving import save_folder
 from murmura.swarm.huggingface.network import build_whole
-from murmura.swarm.huggingface.opening import describe, open_tokens
+from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.huggingface.text_model import open_folder
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import TextTask, open_task
 from murmura.swarm.model_files.config import open_config
@@ -111,9 +112,9 @@ def test_a_run_that_says_something_else_than_the_config_is_refused(tmp_path: Pat
     assert has_weights
     for change in ({"layers": 4}, {"parameters": 5}):
         with pytest.raises(DataError, match="the run says"):
-            open_tokens(dataclasses.replace(spec, **change), documents(letters))
+            model_kind(dataclasses.replace(spec, **change)).check(documents(letters))
     with pytest.raises(DataError, match="--model"):
-        open_tokens(dataclasses.replace(spec, folder=""), documents(letters))
+        model_kind(dataclasses.replace(spec, folder="")).check(documents(letters))
 
 
 def test_a_batch_in_parts_has_the_gradient_of_the_whole(

@@ -9,8 +9,8 @@ from torch import Tensor
 
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.run import ByteTransformerSpec, InstalledModelSpec, LinkSpec
-from murmura.swarm.kinds.models import registry
-from murmura.swarm.kinds.models.registry import UnknownModelError, build_stage
+from murmura.swarm.kinds.models.base import UnknownModelError
+from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.models import byte_transformer
 from murmura.swarm.models.cut import cut_of
 
@@ -125,7 +125,7 @@ def test_a_model_installed_locally_is_found_by_its_name(monkeypatch: pytest.Monk
     def find(*, group: str, name: str) -> list[Installed]:
         return [Installed()] if (group, name) == ("murmura.models", "from-a-package") else []
 
-    monkeypatch.setattr(registry, "entry_points", find)
+    monkeypatch.setattr("murmura.swarm.kinds.models.installed.entry_points", find)
     module = build_stage(InstalledModelSpec(kind="from-a-package", layers=3), 3, 1, 0)
     assert isinstance(module, byte_transformer.ByteTransformerStage)
 

@@ -16,7 +16,6 @@ from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.staged_inference.client import Prediction
 from murmura.swarm.staged_inference.decoder import Decoder
-from murmura.swarm.staged_inference.models import vocabulary_of
 from murmura.swarm.tensors.wire import to_wire
 from tests.swarm.huggingface.families import write_family
 from tests.swarm.huggingface.folders import transformers
@@ -28,7 +27,7 @@ SPANS = (0, 5), (5, 6), (6, 18), (18, 19), (19, 24)
 
 def check(model, whole, *, stages=3, width=None, device="cpu"):
     """The stages move to other parameters after the first call, and must keep using step 0."""
-    vocabulary = vocabulary_of(model)
+    vocabulary = model.vocabulary
     shapes = Shapes(
         stages=stages, vocabulary=vocabulary, width=width or model.width, dtype="float32"
     )

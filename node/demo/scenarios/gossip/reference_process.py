@@ -9,7 +9,7 @@ import dataclasses
 import statistics
 import sys
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import torch
 from safetensors.torch import load_file
@@ -35,8 +35,7 @@ def main(run_file: Path, events: Events, models: list[Path]) -> None:
     """Print progress and the comparison."""
     torch.set_num_threads(1)
     run = read_run_file(run_file)
-    task = open_task(run)
-    assert isinstance(task, ClassificationTask)
+    task = cast("ClassificationTask", open_task(run))
     tell({"doing": "testing the models of the swarm"})
     found = [_accuracy_of(run, task, model) for model in models]
     tell({"doing": "training on all data in one process"})

@@ -22,8 +22,8 @@ from murmura.node.demo.comparison_process import tell
 from murmura.node.run.file import read_run_file
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.settings import MoeSpec
-from murmura.protocols.run import ByteTransformerSpec, RunSpec, TextSpec
-from murmura.swarm.data.corpus.opening import open_text
+from murmura.protocols.run import ByteTransformerSpec, RunSpec
+from murmura.swarm.kinds.opening import open_text
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import Batch, TextTask
 
@@ -37,8 +37,9 @@ class LocalTask(TextTask):
     """The run's task with every expert in one process."""
 
     def build(self, seed: int) -> nn.Module:
-        assert isinstance(self._run.model, ByteTransformerSpec)
-        return build_local(self._run.model, self._run.settings(MoeSpec), seed)
+        return build_local(
+            self._run.model.require(ByteTransformerSpec), self._run.settings(MoeSpec), seed
+        )
 
     def loss(self, module: nn.Module, batch: Batch) -> torch.Tensor:
         loss = super().loss(module, batch)
@@ -62,7 +63,6 @@ def main(run_file: Path, peers: list[PeerID], models: list[Path]) -> None:
     run = read_run_file(run_file)
     training = dataclasses.replace(run.training, evaluation_samples=HELD_OUT)
     run = dataclasses.replace(run, training=training)
-    assert isinstance(run.data, TextSpec)
     task = LocalTask(run, open_text(run))
     tell({"doing": "testing the models of the swarm"})
     found = [_loss_of(run, task, model) for model in models]

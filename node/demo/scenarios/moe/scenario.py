@@ -72,8 +72,7 @@ def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Resul
 
 
 def _experts(plan: Plan) -> int:
-    model = plan.run.model
-    assert isinstance(model, ByteTransformerSpec)
+    model = plan.run.model.require(ByteTransformerSpec)
     return len(list(plan.run.settings(MoeSpec).uids(model.layers)))
 
 

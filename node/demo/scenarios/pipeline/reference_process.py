@@ -45,8 +45,7 @@ def main(run_file: Path, model_file: Path) -> None:
     """Print progress and the comparison."""
     torch.set_num_threads(usable_cores())
     run = read_run_file(run_file)
-    assert isinstance(run.data, TextSpec)
-    dataset = dataset_of(read_run_text(run.data).data, run, WitnessedDataset)
+    dataset = dataset_of(read_run_text(run.data.require(TextSpec)).data, run, WitnessedDataset)
     reference = train_reference(
         run, dataset, on_step=lambda step, loss: tell({"step": step, "loss": loss})
     )

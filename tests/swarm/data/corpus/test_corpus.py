@@ -12,10 +12,10 @@ from murmura.node.cli.commands.new import kept_run_file, run_file_for
 from murmura.node.errors import ConfigError
 from murmura.node.run.file import read_run_file
 from murmura.protocols.run import run_from_canonical_bytes_untrusted, run_from_plain
-from murmura.swarm.data.corpus.opening import open_text
 from murmura.swarm.data.corpus.order import permutation
-from murmura.swarm.data.corpus.source import write_prepared
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.kinds.data.registry import data_kind
+from murmura.swarm.kinds.opening import open_text
 from murmura.swarm.learner.task import open_task
 from tests.swarm.data.corpus.runs import faq, new, write_rows
 from tests.swarm.data.legacy.runs import legacy_run_file
@@ -138,7 +138,7 @@ def test_a_joiner_skips_the_same_rows_without_executing_the_template(tmp_path, m
     with pytest.raises(ConfigError, match=r"cannot be applied.*line 1"):
         new(write_rows(tmp_path / "other.jsonl", faq(13)[10:]), base)
     with (tmp_path / "download").open("wb") as file:
-        write_prepared(run.data, file)
+        data_kind(run.data).write_shared(file)
     sent = run.canonical_bytes()
     for secret in (bytes(tmp_path), b"faq.jsonl"):
         assert secret not in sent + (tmp_path / "download").read_bytes()

@@ -8,7 +8,7 @@ from murmura.node.amendments.drafting import Drafter, Request
 from murmura.node.amendments.store import Store
 from murmura.node.create.own_data import OwnData
 from murmura.protocols.run.security import SecuritySpec
-from murmura.swarm.data.corpus.opening import open_text
+from murmura.swarm.kinds.opening import open_text
 from tests.fakes.signer import SeededSigner
 from tests.swarm.data.corpus.runs import faq, new, write_rows
 from tests.swarm.huggingface.folders import make_folder

@@ -11,12 +11,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from murmura.protocols.run.data import ExamplesSpec
-from murmura.swarm.data.corpus.source import run_records, text_mismatch
+from murmura.swarm.data.corpus.source import run_records
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.dialects import standardized
 from murmura.swarm.data.examples.layout import Layout
 from murmura.swarm.data.examples.row import Row
 from murmura.swarm.data.number_formats import formatted
+from murmura.swarm.kinds.opening import text_mismatch
 from tests.swarm.data.examples.helpers import QA, jsonl, read, sketches, write
 
 QUICK = settings(max_examples=50, derandomize=True, deadline=None)

@@ -4,8 +4,8 @@ import pytest
 
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.run.file import read_run_file
-from murmura.swarm.data.corpus.source import text_mismatch
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.kinds.opening import text_mismatch
 from tests.swarm.data.examples.helpers import CARD, QA, jsonl, read, write
 
 

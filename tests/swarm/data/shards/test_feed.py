@@ -10,8 +10,9 @@ import trio
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.shards.feed import Feed
-from murmura.swarm.data.shards.opening import Opening, open_shards, stored_list
+from murmura.swarm.data.shards.opening import Opening, stored_list
 from murmura.swarm.data.shards.store import Sources
+from murmura.swarm.kinds.opening import open_text
 from murmura.swarm.tokenizers.loading import load_tokenizer
 from tests.patience import PATIENCE_S
 from tests.swarm.data.shards.corpora import documents, new_run, write_corpus, write_tokenizer
@@ -96,7 +97,7 @@ def test_a_node_and_a_command_read_the_same_rows(run, corpus, tmp_path):
         await feed.ready(range(500, 508))
         return text.rows(range(500, 508))
 
-    members, offline = Members(corpus), open_shards(run)
+    members, offline = Members(corpus), open_text(run)
     rows = feeding(run, tmp_path, members, read)
     assert [list(row) for row in rows] == [list(row) for row in offline.rows(range(500, 508))]
     assert len(members.sent) <= 3  # the validation shard and one window
@@ -158,11 +159,11 @@ def test_a_cache_below_one_window_is_reported(run, corpus, tmp_path):
 
 def test_another_tokenization_is_refused(run):
     with pytest.raises(DataError, match="tokenizes the data differently"):
-        open_shards(replace(run, data=replace(run.data, tokens_sha256="0" * 64)))
+        open_text(replace(run, data=replace(run.data, tokens_sha256="0" * 64)))
 
 
 def test_the_list_is_rebuilt_from_a_whole_copy(run, tmp_path):
     run = replace(run, data=replace(run.data, shard_list=""))
-    assert len(open_shards(run).store.shards) == SHARDS
+    assert len(open_text(run).store.shards) == SHARDS
     with pytest.raises(DataError, match=r"the 2 shards of .* are not those of this run"):
-        open_shards(run, str(write_corpus(tmp_path, 2)))
+        open_text(run, path=str(write_corpus(tmp_path, 2)))

@@ -11,9 +11,10 @@ import trio
 from murmura.node.errors import NodeError
 from murmura.swarm.data import shard_readers
 from murmura.swarm.data.errors import DataError, ParserUnavailableError, UnreadableError
-from murmura.swarm.data.shards.opening import Opening, open_shards
+from murmura.swarm.data.shards.opening import Opening
 from murmura.swarm.data.shards.order import Block, Order, first_shards
 from murmura.swarm.data.shards.store import Sources
+from murmura.swarm.kinds.opening import open_text
 from tests.node.nodes import invite_of, open_world
 from tests.node.test_collective import finished, train, until
 from tests.patience import PATIENCE_S
@@ -102,7 +103,7 @@ def test_members_agree_whichever_shard_they_meet_first(corpus, tokenizer, tmp_pa
         return [tuple(row) for row in rows]
 
     rows = feeding(run, tmp_path, Members(corpus), read)
-    other = open_shards(run)
+    other = open_text(run)
     restarted = Opening(run, other.store.shards, Sources(own=corpus), tmp_path, cache_bytes=10**8)
     count = other.order.pass_rows
     for text in other, restarted.text:
@@ -117,7 +118,7 @@ def test_members_agree_whichever_shard_they_meet_first(corpus, tokenizer, tmp_pa
 def test_a_corpus_without_readable_text_is_refused(corpus, tokenizer):
     _, run = new_run(corpus, tokenizer)
     with pytest.raises(DataError, match=r"too little readable text: the shard part-.*'body'"):
-        open_shards(replace(run, data=replace(run.data, column="body")))
+        open_text(replace(run, data=replace(run.data, column="body")))
     with pytest.raises((DataError, NodeError), match=r"part-.*'body', and 5 more"):
         new_run(corpus, tokenizer, column="body")
 

@@ -1,0 +1,1 @@
+"""The data kinds. Their modules load numpy, but not torch."""

@@ -1,0 +1,129 @@
+"""The model kind `huggingface`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, cast
+
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.protocols.run.data import DataSettings
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.hub import base_name_of
+from murmura.swarm.kinds.models.base import Cache, Chat, ModelKind, Writer
+from murmura.swarm.model_files.config import open_config
+from murmura.swarm.model_files.folder import has_weights, weight_files
+from murmura.swarm.models.cut import Cut
+from murmura.swarm.tokenizers.loading import Vocabulary
+
+if TYPE_CHECKING:
+    from torch import nn
+
+    from murmura.swarm.huggingface.causal_lm import CausalLm
+    from murmura.swarm.inference.model import LanguageModel, Session
+    from murmura.swarm.models.contract import StageModule
+
+
+class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
+    library_bytes = 300 << 20
+
+    @property
+    def _folder(self) -> Path:
+        return Path(self.spec.folder).expanduser()
+
+    def check(self, data: DataSettings) -> Vocabulary:
+        from murmura.swarm.huggingface.opening import check_model
+        from murmura.swarm.huggingface.targets import check_targets
+
+        folder = check_model(self.spec)
+        if data.row_files is not None:  # stored runs on other data may have unmatched targets
+            check_targets(self.spec)
+        return Vocabulary(str(folder), self.spec.vocabulary)
+
+    def check_splits(self) -> None:
+        from murmura.swarm.huggingface.cutting import check_cut
+
+        check_cut(self._folder)
+
+    def check_stages(self, data: DataSettings, stages: int, layers: tuple[int, ...]) -> None:
+        from murmura.swarm.huggingface.loss import check_loss_in_pipeline
+        from murmura.swarm.huggingface.targets import check_stage_targets
+
+        if data.is_ordered:
+            check_loss_in_pipeline(open_config(self._folder))
+            check_stage_targets(self.spec, stages, layers)
+
+    def as_stored(self) -> HuggingFaceSpec:
+        """Runs without `base_bits` also keep a 16-bit base in 16 bits. The size of its files shows it."""
+        spec = self.spec
+        if spec.lora and spec.base_bits == 32 and spec.folder:
+            with suppress(OSError, DataError):
+                files = weight_files(self._folder, spec.files, partial=True)
+                if 0 < sum(file.stat().st_size for file in files) < 2.1 * spec.parameters:
+                    return replace(spec, base_bits=16)
+        return spec
+
+    def provenance(self) -> dict[str, Any]:
+        """A run identifies its base model by hash, so a copy from peers may have no name."""
+        spec = self.spec
+        folder = self._folder.resolve()
+        if spec.lora is None and _is_only_architecture(folder):
+            return {"from_scratch": True}
+        hub_name = base_name_of(spec) or ""
+        return {
+            "base_hub_name": hub_name,
+            "base_name": hub_name or ("" if folder.stem == spec.sha256 else folder.name),
+            "base_sha256": spec.sha256,
+            "base_bits": spec.base_bits if spec.is_quantized else None,
+        }
+
+    def build_stage(self, cut: Cut, seed: int) -> StageModule:
+        from murmura.swarm.huggingface.network import build
+
+        return build(self.spec, cut, seed)
+
+    def build_outline(self, cut: Cut) -> StageModule:
+        from murmura.swarm.huggingface.opening import stage_outline
+
+        return stage_outline(self.spec, cut)
+
+    def reinitialize(self, module: nn.Module, build: Callable[[], nn.Module]) -> None:
+        """Adapters are reset without loading the base model a second time."""
+        from murmura.swarm.huggingface.adapters import initialize_adapters
+
+        if self.spec.lora:
+            initialize_adapters(module.get_submodule("network"))
+        else:
+            super().reinitialize(module, build)
+
+    def writer(self, module: nn.Module, chat: Chat) -> Writer:
+        from murmura.swarm.huggingface.text_model import writer_of
+
+        return writer_of(cast("CausalLm", module), self._folder, chat=chat)
+
+    def language_model(self, open_session: Callable[[], Session], chat: Chat) -> LanguageModel:
+        from murmura.swarm.huggingface.language_model import language_model
+
+        model = language_model(self._folder, open_session, chat)
+        return replace(model, context=min(model.context, self.session_context()))
+
+    def session_context(self) -> int:
+        from murmura.swarm.huggingface.decoding import cached_context
+
+        return cached_context(open_config(self._folder))
+
+    def open_cache(self, stage: nn.Module) -> Cache:
+        from murmura.swarm.huggingface.cutting import check_cached
+        from murmura.swarm.huggingface.decoding import DecoderCache
+
+        check_cached(self._folder)
+        return DecoderCache(cast("CausalLm", stage))
+
+
+def _is_only_architecture(folder: Path) -> bool:
+    try:
+        return not has_weights(folder)
+    except (DataError, OSError):
+        return False
