@@ -176,11 +176,11 @@ class RemoteMixtureOfExperts(moe_layer.RemoteMixtureOfExperts):
 
 def _run_of(swarm: Swarm) -> RunSpec:
     run = swarm.run
-    if not isinstance(run.model, ScriptExpertsSpec):
-        raise ConfigError(
-            f"the run {run.name} is of mode {run.mode} with a {run.model.kind} model: scripts cannot host or call its experts",
-            "murmura.experts_run(name, layers, width=...) creates a run for scripts that host experts",
-        )
+    refusal = ConfigError(
+        f"the run {run.name} is of mode {run.mode} with a {run.model.kind} model: scripts cannot host or call its experts",
+        "murmura.experts_run(name, layers, width=...) creates a run for scripts that host experts",
+    )
+    run.model.require(ScriptExpertsSpec, refusal)
     return run
 
 

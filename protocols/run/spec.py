@@ -335,6 +335,6 @@ def run_from_canonical_bytes_untrusted(raw: bytes, expected: RunID) -> RunSpec:
     except SchemaError as error:
         raise UnknownRunError(f"this version cannot join the run: {error}") from error
     tables = (run.data, run.model)
-    if any(getattr(table, key) for table in tables for key in getattr(table, "LOCAL", ())):
+    if any(getattr(table, key) for table in tables for key in table.LOCAL):
         raise RemoteProtocolError("a run from a peer must not name a local path")
     return run
