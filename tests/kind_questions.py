@@ -1,4 +1,4 @@
-"""Finds code that asks which kind of data or model a run has. Run it to list the places."""
+"""Finds code that asks which kind of data or model a run has."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class _Names:
     def asks(self, node: ast.AST) -> bool:
         match node:
             case ast.Call(ast.Name("isinstance" | "issubclass"), [subject, classes]):
-                return self._names_class(classes) or self._is_settings(subject)
+                return self._names_class(classes) or self._is_table(subject)
             case ast.MatchClass(shape):
                 return self._names_class(shape)
             case (
@@ -100,12 +100,9 @@ class _Names:
     def _names_class(self, node: ast.AST) -> bool:
         return not self._classes.isdisjoint(re.findall(r"\w+", ast.unparse(node)))
 
+    def _is_table(self, node: ast.AST) -> bool:
+        return isinstance(node, ast.Attribute) and node.attr in ("data", "model")
+
     def _is_settings(self, node: ast.AST) -> bool:
-        if not isinstance(node, ast.Name | ast.Attribute):
-            return False
-        text = ast.unparse(node)
-        return text.endswith((".data", ".model")) or text in self._settings
-
-
-if __name__ == "__main__":
-    print(*questions_in_product(), sep="\n")
+        is_named = isinstance(node, ast.Name | ast.Attribute)
+        return self._is_table(node) or (is_named and ast.unparse(node) in self._settings)

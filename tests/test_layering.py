@@ -7,6 +7,7 @@ import functools
 import subprocess
 import sys
 import tomllib
+from collections import defaultdict
 from collections.abc import Container, Iterator
 from graphlib import CycleError, TopologicalSorter
 from itertools import chain, pairwise
@@ -70,6 +71,9 @@ NEVER = {
     "dill": "it is pickle",
     "cloudpickle": "it is pickle",
 }
+
+LOWEST_FIRST = ("model_files", "tokenizers", "data", "huggingface", "kinds")
+"""Packages of `swarm`."""
 
 PURE = ("trio", "torch", "hivemind", "libp2p", "asyncio", "socket", "numpy")
 
@@ -177,6 +181,22 @@ def test_no_two_folders_import_each_other() -> None:
     except CycleError as error:
         circle = error.args[1][::-1]
         pytest.fail("; ".join(stands_on[one][other] for one, other in pairwise(circle)))
+
+
+def test_tokenizers_data_and_models_depend_on_each_other_in_one_direction() -> None:
+    """Each package counts with its subpackages, and with what it imports through other packages."""
+    imported: dict[str, set[str]] = defaultdict(set)
+    packages = {f"swarm.{path.stem}" for path in (ROOT / "swarm").iterdir()}
+    for path in _modules("swarm"):
+        package = path.relative_to(ROOT).with_suffix("").parts[1]
+        names = (name for name in _imports(path, packages) if name.startswith("swarm."))
+        imported[package].update(name.split(".")[1] for name in names)
+    for level, package in enumerate(LOWEST_FIRST):
+        reached = [package]
+        for importer in reached:
+            above = imported[importer].intersection(LOWEST_FIRST[level + 1 :])
+            assert not above, f"swarm/{package} depends on {above} through swarm/{importer}"
+            reached += sorted(imported[importer].difference(reached))
 
 
 def test_each_process_imports_only_its_own_library() -> None:

@@ -7,10 +7,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from murmura.node.evaluation.rows import Rows
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.answers.questions import conversations, questions_in
-from murmura.swarm.huggingface.chat import format_of
 from murmura.swarm.learner.preview import last_question
 from murmura.swarm.tokenizers.loading import load_tokenizer
 
@@ -28,9 +27,9 @@ def held_out_rows(run: RunSpec, rows: Rows) -> list[dict[str, Any]]:
 def _texts(run: RunSpec, rows: Rows) -> Iterator[tuple[int, str]]:
     corpus = rows.corpus
     split = rows.corpus.validation
-    chat = format_of(run.data)
+    chat = run.data.chat_format
     tokenizer = None
-    if isinstance(run.model, HuggingFaceSpec):
+    if run.model.has_tokenizer:
         tokenizer = load_tokenizer(Path(run.model.folder)).backend_tokenizer
     for passage in split[split["is_text"]]:
         tokens = [token for token in corpus.read(passage)[:_START_TOKENS] if token >= 0]

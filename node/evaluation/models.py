@@ -12,7 +12,7 @@ from murmura.node.evaluation.rows import Tokenizing
 from murmura.node.host.paths import Paths
 from murmura.node.run.model import open_model
 from murmura.protocols.ids import RunID
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.data.chat.derive import derive_format
 from murmura.swarm.data.chat.plain import plain_template_for
@@ -48,9 +48,9 @@ def base_of(export: Path, model: Model, run: RunSpec | None) -> Path | None:
     """Return the base model's directory, if this machine has it."""
     if isinstance(model, TokenTextModel) and (export / ADAPTER_CONFIG).is_file():
         return model.folder
-    if run is not None and isinstance(run.model, HuggingFaceSpec):
+    if run is not None and (base := run.model.directory):
         with suppress(DataError, OSError):
-            if has_weights(folder := Path(run.model.folder), run.model.files):
+            if has_weights(folder := Path(base.folder), base.files):
                 return folder
     return None
 
@@ -91,7 +91,7 @@ def tokenizing_of(model: Model, run: RunSpec | None) -> Tokenizing:
         )
     assert model.folder is not None
     tokens = Vocabulary(str(model.folder), model.language_model().vocabulary)
-    trained = run.model.context if run and isinstance(run.model, HuggingFaceSpec) else 0
+    trained = run.model.context if run and run.model.has_tokenizer else 0
     return Tokenizing(
         encoder=TokenEncoder(tokens, load_tokenizer(model.folder), model.chat),
         chat=model.chat,

@@ -11,7 +11,7 @@ from typing import Final
 
 import numpy as np
 
-from murmura.protocols.run import ExamplesSpec, OwnDataSpec, RunSpec
+from murmura.protocols.run import OwnDataSpec, RunSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.run.data import LocalFiles
 from murmura.swarm.data.corpus.encoding import Encoder
@@ -20,7 +20,7 @@ from murmura.swarm.data.corpus.own import tokenize_files
 from murmura.swarm.data.corpus.split import Corpus, Sequences, split_store
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.report import Report
-from murmura.swarm.kinds.opening import open_text
+from murmura.swarm.kinds.opening import open_rows
 
 _NEW_HINT: Final = re.compile(r"`murmura new \S+ (--(?!context)[^`>]*?)(?: > run\.toml)?`")
 
@@ -51,17 +51,14 @@ def run_rows(run: RunSpec, place: str, folder: Path | None) -> Rows:
       folder: the run's directory. If the files are missing or changed, its token cache is used,
         without line numbers.
     """
-    if not isinstance(run.data, ExamplesSpec | OwnDataSpec):
-        raise DataError(f"the run's data, of the kind {run.data.kind!r}, is not made of rows")
     origins = Origins()
     try:
-        corpus = open_text(run, path=place, kept_in=folder, origins=origins)
+        corpus = open_rows(run, path=place, kept_in=folder, origins=origins)
     except DataError:
         if folder is None or run.has_own_data:
             raise
-        corpus = open_text(run, path=place, kept_in=folder)
+        corpus = open_rows(run, path=place, kept_in=folder)
         origins = Origins()
-    assert isinstance(corpus, Corpus)
     return Rows(corpus, origins, {"taught": corpus.training, "held_out": corpus.validation})
 
 
@@ -91,8 +88,8 @@ def file_rows(
 def _readings(files: LocalFiles, run: RunSpec | None) -> Iterator[LocalFiles]:
     keys = [key for key in LocalFiles.LOCAL if key != "pattern"]
     is_automatic = not any(getattr(files, key) for key in keys)
-    if is_automatic and run is not None and isinstance(run.data, ExamplesSpec | OwnDataSpec):
-        yield replace(files, **{key: getattr(run.data, key) for key in keys})
+    if is_automatic and run is not None and (trained := run.data.row_files):
+        yield replace(files, **{key: getattr(trained, key) for key in keys})
     yield files
 
 

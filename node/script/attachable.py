@@ -9,7 +9,7 @@ from typing import Any, Final
 import torch
 
 from murmura.node.errors import ConfigError
-from murmura.node.script.optimizer import MODES
+from murmura.node.script.optimizer import script_model
 from murmura.node.script.ranks import SUPPORTED
 from murmura.protocols.run import RunSpec, ScriptModelSpec
 from murmura.swarm.hosting.device import free_bytes
@@ -60,16 +60,10 @@ class Trained:
 
     def learner_in(self, run: RunSpec, folder: Path | None = None) -> AttachedLearner:
         """Return the learner in this run's layout. Raises ConfigError if the run's model differs."""
-        if run.mode not in MODES or not isinstance(run.model, ScriptModelSpec):
-            raise ConfigError(
-                f"the run {run.name} is of mode {run.mode} with a {run.model.kind} model, which no script trains",
-                "murmura.attach(optimizer, model=model) starts a run for scripts",
-            )
-        if run.model.tensors is None:
-            return self._learner_of_optimizer(run, run.model, folder)
-        if run.model.sha256 != self.former_spec.sha256 and (
-            problem := difference(run.model, self.spec)
-        ):
+        model = script_model(run, "murmura.attach(optimizer, model=model) starts a run for scripts")
+        if model.tensors is None:
+            return self._learner_of_optimizer(run, model, folder)
+        if model.sha256 != self.former_spec.sha256 and (problem := difference(model, self.spec)):
             raise ConfigError(
                 f"the run {run.name} uses another model: {problem}",
                 "build the same model as the script that started the run",

@@ -272,16 +272,23 @@ class Optimizer(torch.optim.Optimizer):
             raise NodeError(f"the node has stopped: {error}") from error
 
 
+def script_model(run: RunSpec, hint: str) -> ScriptModelSpec:
+    """Return the model of a run that scripts train. Raises ConfigError with the hint."""
+    refusal = ConfigError(
+        f"the run {run.name} is of mode {run.mode} with a {run.model.kind} model, which no script trains",
+        hint,
+    )
+    if run.mode not in MODES:
+        raise refusal
+    return run.model.require(ScriptModelSpec, refusal)
+
+
 def _check(swarm: Swarm, optimizer: torch.optim.Optimizer, strategy: Strategy | None) -> None:
     if (problem := closure_problem(optimizer)) is not None:
         raise ConfigError(f"{name_of(type(optimizer))} cannot be used here: {problem}")
     run = swarm.run
-    if run.mode not in MODES or not isinstance(run.model, ScriptModelSpec):
-        raise ConfigError(
-            f"the run {run.name} is of mode {run.mode} with a {run.model.kind} model, which no script trains",
-            "murmura.script_run(name, optimizer) creates a run for scripts",
-        )
-    if run.model.tensors is not None:
+    model = script_model(run, "murmura.script_run(name, optimizer) creates a run for scripts")
+    if model.tensors is not None:
         raise ConfigError(
             f"the run {run.name} was created by murmura.attach, which compares models differently",
             "take part with murmura.attach(optimizer, swarm, model=model)",
@@ -290,9 +297,9 @@ def _check(swarm: Swarm, optimizer: torch.optim.Optimizer, strategy: Strategy | 
         found = model_spec(optimizer)
     except ValueError as error:
         raise ConfigError(str(error)) from error
-    if found.sha256 != run.model.sha256:
+    if found.sha256 != model.sha256:
         raise ConfigError(
-            f"the run {run.name} uses another model: {run.model.parameters:,} parameters, this one has {found.parameters:,}; names, shapes"
+            f"the run {run.name} uses another model: {model.parameters:,} parameters, this one has {found.parameters:,}; names, shapes"
             " and dtypes must be the same",
             "build the same model as the script that started the run",
         )

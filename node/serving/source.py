@@ -19,26 +19,23 @@ from murmura.node.run.model import open_model
 from murmura.node.run.snapshot import snapshot_path
 from murmura.node.serving.stages import Stages, open_stages
 from murmura.node.stored.experts import StoredExperts
-from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Message
 from murmura.swarm.expert_library.files import open_library
 from murmura.swarm.expert_library.library import Library
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.errors import DeviceError
-from murmura.swarm.huggingface.chat import format_of
-from murmura.swarm.huggingface.language_model import language_model, template_renderer
-from murmura.swarm.inference.byte_model import byte_model
+from murmura.swarm.huggingface.language_model import template_renderer
 from murmura.swarm.inference.model import (
     LanguageModel,
     Renderer,
     RequestError,
     ScoringSession,
     Session,
-    SlidingSession,
 )
 from murmura.swarm.inference.replies import call_syntax, for_replies
 from murmura.swarm.inference.text_model import TextModel
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.model_files.folder import ABOUT, has_template, is_library
 from murmura.swarm.tokenizers.loading import load_tokenizer
 
@@ -175,14 +172,8 @@ def _from_library(library: Library) -> Source:
 
 def _from_stages(stages: Stages) -> Source:
     run = stages.run
-    folder = None
-    if isinstance(run.model, HuggingFaceSpec):
-        folder = Path(run.model.folder)
-        model = language_model(folder, stages.session, format_of(run.data))
-        model = replace(model, context=min(model.context, stages.context))
-    else:
-        model = byte_model(partial(SlidingSession, stages.session, stages.context + 1))
-        model = replace(model, has_logprobs=False)
+    folder = Path(run.model.folder) if run.model.directory else None
+    model = model_kind(run.model).language_model(stages.session, run.data.chat_format)
     return Source(model, run.name, "through the run's stages, whose hosts can read prompts", folder)
 
 

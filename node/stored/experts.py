@@ -19,7 +19,7 @@ from murmura.node.stored.runs import amendments_of
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import PeerID
 from murmura.protocols.routed.card import Card, by_name
-from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.swarm.routed.info import MODE
 from murmura.swarm.routed.store import ExpertStore
 
@@ -85,8 +85,6 @@ class StoredExperts:
         from murmura.swarm.learner.task import task_without_data
 
         run = self.run
-        assert isinstance(run.model, HuggingFaceSpec)
-        assert isinstance(run.data, OwnDataSpec)
         module = cast("CausalLm", task_without_data(run).build(run.seed))
         module.eval().to(find_device(device))
         model = writer_of(module, Path(run.model.folder), chat=run.data.chat)

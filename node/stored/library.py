@@ -16,7 +16,7 @@ from murmura.node.errors import NodeError, file_error
 from murmura.node.export.checkpoints import write_model
 from murmura.node.stored.experts import StoredExperts
 from murmura.swarm.answers.questions import questions_in, shuffled
-from murmura.swarm.data.corpus.split import Corpus
+from murmura.swarm.data.corpus.split import Corpus, as_corpus
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.expert_library.expert import BASE, Expert, find
 from murmura.swarm.expert_library.files import write_library
@@ -96,8 +96,7 @@ def score_experts(stored: StoredExperts, device: str) -> dict[str, dict[str, flo
     with _explained("cannot score the experts"):
         task = open_validation_task(stored.run, stored.folder)
         library = stored.library(device)
-        assert isinstance(task.text, Corpus)
-        routed = Counter(_routes(library, task.text))
+        routed = Counter(_routes(library, as_corpus(task.text)))
         loss = _loss_of(library, task)
         losses = {expert.name: loss(expert) for expert in (*library.experts(), BASE)}
     return {

@@ -41,7 +41,7 @@ def export_personal(
     run, folder = _last_run(settings.paths)
     if not path.parent.is_dir():
         raise NodeError(f"the directory {path.parent} does not exist")
-    if options.merge and not getattr(run.model, "lora", None):
+    if options.merge and not run.model.lora:
         raise NodeError("this run trains the whole model: there is nothing to merge")
     with tempfile.TemporaryDirectory(dir=folder) as scratch:
         file = Path(scratch, f"shared{PARAMETERS_SUFFIX}")

@@ -48,8 +48,8 @@ class DataSettings(KindSettings):
     """An amendment can replace it."""
     always_holds_out: ClassVar[bool] = True
     """There is validation data even if the run does not evaluate during training."""
-    uses_raw_tokenizer: ClassVar[bool] = False
-    """It is tokenized by `tokenizer.json` alone, without the changes that `transformers` makes."""
+    is_legacy: ClassVar[bool] = False
+    """As in the release that defined it, `tokenizer.json` alone tokenizes it, and exports are float32."""
     smallest_shape: ClassVar[tuple[int, int, int, int]] = (1, 1, 1, 2)
     """Channels, height, width and classes of images, as far as is known before they are read."""
 
@@ -108,7 +108,7 @@ class TextSpec(DataSettings):
     """Text files, read as raw bytes."""
 
     is_text = True
-    uses_raw_tokenizer = True
+    is_legacy = True
 
     kind: Literal["text"] = "text"
     pattern: Annotated[str, Size(1, 1024)]
@@ -220,7 +220,7 @@ class ExamplesSpec(DocumentsSpec):
     is_ordered = True
     is_replaceable = True
     always_holds_out = False
-    uses_raw_tokenizer = False
+    is_legacy = False
 
     kind: Literal["examples"]  # type: ignore[assignment]  # as above
     pattern: Annotated[str, Size(0, 4096)] = field(default="", compare=False)
@@ -438,8 +438,5 @@ DataSpec: TypeAlias = (
 )
 
 
-AnyTextSpec: TypeAlias = TextSpec | OwnDataSpec | ShardsSpec
 SharedTextSpec: TypeAlias = TextSpec | ShardsSpec
 """Text that is the same for all peers."""
-DatasetSpec: TypeAlias = ExamplesSpec | OwnDataSpec | ShardsSpec
-"""Text that is tokenized as `transformers` does it, and kept in examples."""

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from torch import Tensor
 
-from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.single_file import describe, write_tensors
 from murmura.swarm.export.stored_model import StoredModel
@@ -63,13 +63,11 @@ def save_model(
 
         original = merge == "original"
         return save_gguf(path, run, parameters, step=about["step"], dtype=dtype, original=original)
-    if isinstance(run.model, HuggingFaceSpec):
+    if run.model.directory is not None:
         from murmura.swarm.export.huggingface.saving import save_folder
 
-        turns = run.data.turns if isinstance(run.data, ChatsSpec) else None
-        return save_folder(
-            path, run.model, parameters, about, merge=merge, turns=turns, dtype=dtype, data=run.data
-        )
+        model = run.model.require(HuggingFaceSpec)
+        return save_folder(path, model, parameters, about, merge=merge, dtype=dtype, data=run.data)
     if merge:
         raise DataError("this run trains the whole model: there is nothing to merge")
     if dtype and any(str(tensor.dtype) != f"torch.{dtype}" for tensor in parameters.values()):

@@ -1,12 +1,11 @@
-"""The chat format of a run, and the Jinja template that an export needs for it."""
+"""The Jinja template that an export needs for the data kind `chats`."""
 
 from __future__ import annotations
 
 import json
 from typing import Final
 
-from murmura.protocols.run import ChatsSpec, DataSpec, ExamplesSpec, OwnDataSpec, TurnsSpec
-from murmura.protocols.run.chat import ChatFormat
+from murmura.protocols.run import TurnsSpec
 from murmura.protocols.schema import encode
 
 _BODY: Final = """\
@@ -23,13 +22,6 @@ _BODY: Final = """\
 {%- endif -%}
 {%- endfor -%}
 """
-
-
-def format_of(data: DataSpec | None) -> ChatFormat | TurnsSpec | None:
-    """Return the format in which a run trains on conversations."""
-    if isinstance(data, ChatsSpec):
-        return data.turns
-    return data.chat if isinstance(data, ExamplesSpec | OwnDataSpec) else None
 
 
 def template_of(turns: TurnsSpec) -> str:

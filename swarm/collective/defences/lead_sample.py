@@ -15,15 +15,15 @@ from murmura.protocols.collective.plan import Plan
 from murmura.protocols.collective.recipe import ROUNDS_MIN
 from murmura.protocols.collective.scores import lead_positions
 from murmura.protocols.run import RunSpec
-from murmura.swarm.data.shards.feed import Feed
+from murmura.swarm.data.source import DataSource
 from murmura.swarm.learner.batch import Batch
-from murmura.swarm.learner.task import TextTask
+from murmura.swarm.learner.task import Task
 
 
 class LeadSample:
-    def __init__(self, run: RunSpec, feed: Feed, task: TextTask, rng: random.Random) -> None:
+    def __init__(self, run: RunSpec, source: DataSource, task: Task, rng: random.Random) -> None:
         self._training = run.training
-        self._feed = feed
+        self._source = source
         self._task = task
         self._rng = rng
 
@@ -35,7 +35,7 @@ class LeadSample:
         positions = lead_positions(end, samples, self._rng)
         batches = []
         for position in positions:
-            if rows := await self._feed.rows_near(position):
+            if rows := await self._source.rows_near(position):
                 chosen = self._rng.choices(rows, k=size)
                 batches.append(await trio.to_thread.run_sync(self._task.batch_of_rows, chosen))
         return batches if 2 * len(batches) >= len(positions) else []

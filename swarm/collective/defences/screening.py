@@ -35,7 +35,6 @@ from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.collective.trust import FAULTS_MAX, Trust
 from murmura.protocols.collective.votes import Tally, Vote, VoteWanted
 from murmura.protocols.ids import PeerID
-from murmura.protocols.run.data import SharedTextSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.averaging.all_reduce import Averaged, Averager
@@ -52,7 +51,6 @@ from murmura.swarm.collective.replica import OUTER
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import TextTask
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.chunks import FetchError
@@ -91,7 +89,7 @@ class Screening(Defence):
         self._resources = resources
         self._replica = replica
         self._batch = context.run.training.batch
-        self._same_data = isinstance(context.run.data, SharedTextSpec)
+        self._same_data = context.run.data.is_common_text
         self._rng = rng = random.Random(context.rng.getrandbits(64))
         self._scorer: Scorer | None = None
         if evaluator := replica.learner.evaluator:
@@ -99,9 +97,8 @@ class Screening(Defence):
             self._scorer = Scorer(replica.outer, evaluator, margin, rng)
             self.computes_loss = True
         self._lead: LeadSample | None = None
-        if context.feed is not None and isinstance(replica.learner, Learner):
-            assert isinstance(replica.learner.task, TextTask)
-            self._lead = LeadSample(context.run, context.feed, replica.learner.task, rng)
+        if context.run.data.is_streamed and isinstance(replica.learner, Learner):
+            self._lead = LeadSample(context.run, context.source, replica.learner.task, rng)
         # Another fragment's outer step would change the parameters during the preparation.
         self._prepares_tests = replica.keeps_buffers and len(replica.fragments) == 1
         self._tracks: dict[int, Track] = {}
@@ -191,7 +188,6 @@ class Screening(Defence):
         learner = self._replica.learner
         if not (self._scorer and isinstance(learner, Learner)):
             return ()
-        assert isinstance(learner.task, TextTask)
         outcomes = self._scorer.wins(mean, check.pairs, learner.task.batch_at)
         return await self._resources.compute.run_own(check.until_decided, outcomes)
 

@@ -11,7 +11,6 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
-from murmura.protocols.run.data import DatasetSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.gguf.architecture import Architecture
 from murmura.swarm.export.gguf.modelfile import SUFFIX, modelfile_of
@@ -19,7 +18,6 @@ from murmura.swarm.export.gguf.vocabulary import add_special_tokens, add_vocabul
 from murmura.swarm.export.huggingface.precision import converted
 from murmura.swarm.export.huggingface.saving import default_dtype, trained_format
 from murmura.swarm.export.huggingface.trained import TrainedModel
-from murmura.swarm.huggingface.chat import format_of
 from murmura.swarm.huggingface.hub import name_of
 from murmura.swarm.huggingface.language_model import processors_of, renderer_of
 from murmura.swarm.huggingface.stopping import answer_ends
@@ -72,23 +70,23 @@ def _modelfile(path: Path, source: Path, run: RunSpec) -> str:
     penalties = (getattr(each, "penalty", None) for each in processors_of(source))
     return modelfile_of(
         path,
-        renderer_of(format_of(run.data)),
+        renderer_of(run.data.chat_format),
         start=tokenizer.decode(list(start_tokens(tokenizer))),
         repetition_penalty=next(filter(None, penalties), 1.0),
     )
 
 
 def _model_of(run: RunSpec, path: Path) -> HuggingFaceSpec:
-    if not isinstance(run.model, HuggingFaceSpec):
-        raise DataError(
-            "llama.cpp cannot run Murmura's built-in models, so they have no GGUF form: use"
-            " `murmura export model.safetensors`"
-        )
+    refusal = DataError(
+        "llama.cpp cannot run Murmura's built-in models, so they have no GGUF form: use"
+        " `murmura export model.safetensors`"
+    )
+    model = run.model.require(HuggingFaceSpec, refusal)
     if path.is_dir():
         raise DataError(f"{path} is a directory: name a new file")
-    if path.exists() and folder_of(path).resolve() == Path(run.model.folder).resolve():
+    if path.exists() and folder_of(path).resolve() == Path(model.folder).resolve():
         raise DataError(f"{path} may be this run's base model: name a new file")
-    return run.model
+    return model
 
 
 @offline()
@@ -98,7 +96,7 @@ def _header(source: Path, run: RunSpec) -> tuple[Any, Architecture]:
 
     config = open_config(source)
     tokenizer = load_tokenizer(source)
-    chat = format_of(run.data)
+    chat = run.data.chat_format
     architecture = Architecture(config)
     writer = gguf.GGUFWriter(None, architecture.name)
     writer.add_type(gguf.GGUFType.MODEL)
@@ -108,9 +106,7 @@ def _header(source: Path, run: RunSpec) -> tuple[Any, Architecture]:
         writer.add_base_model_count(1)
         writer.add_base_model_name(0, base)
     architecture.add_to(writer)
-    # As in training: the older kinds of data use tokenizer.json without the library's changes.
-    is_current = isinstance(run.data, DatasetSpec)
-    backend = tokenizer.backend_tokenizer if is_current else open_tokenizer(source)
+    backend = open_tokenizer(source) if run.data.is_legacy else tokenizer.backend_tokenizer
     add_vocabulary(writer, backend, config.vocab_size)
     stops = (*answer_ends(tokenizer, chat), *end_tokens(source))
     add_special_tokens(writer, tokenizer, [token for token in stops if token < config.vocab_size])

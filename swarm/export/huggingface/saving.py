@@ -13,13 +13,10 @@ from torch import Tensor
 
 from murmura.protocols.run import (
     DataSpec,
-    ExamplesSpec,
     HuggingFaceSpec,
-    OwnDataSpec,
     TurnsSpec,
 )
 from murmura.protocols.run.chat import ChatFormat
-from murmura.protocols.run.data import DatasetSpec
 from murmura.protocols.schema import encode_for_peers
 from murmura.swarm.data.chat.plain import plain_template_for
 from murmura.swarm.data.errors import DataError
@@ -108,7 +105,7 @@ def save_folder(
         if adapts
         else as_published(TrainedModel(model, parameters, original=merge == "original"), model)
     )
-    chat = data.chat if isinstance(data, ExamplesSpec | OwnDataSpec) else turns
+    chat = turns if data is None else data.chat_format
     stops, template = trained_format(source, chat, data)
     told = {key: about[key] for key in ("run", "run_id", "step")}
     if chat is not None:
@@ -140,7 +137,7 @@ def save_folder(
 
 def default_dtype(model: HuggingFaceSpec, data: DataSpec | None) -> str:
     """Return the type in which a whole model is exported. Raises DataError."""
-    if not isinstance(data, DatasetSpec):
+    if data is None or data.is_legacy:
         return "float32"
     return stored_dtype(weight_files(Path(model.folder), model.files, partial=True))
 
@@ -152,7 +149,7 @@ def trained_format(
     template = ""
     if isinstance(chat, TurnsSpec) and not has_template(source):
         template = template_of(chat)
-    if chat is None and not isinstance(data, DatasetSpec):
+    if chat is None and (data is None or data.is_legacy):
         return {}, template
     tokenizer = load_tokenizer(source)
     if isinstance(chat, ChatFormat) and chat.template != "model":
