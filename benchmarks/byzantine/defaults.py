@@ -20,7 +20,6 @@ from benchmarks.byzantine.trial import Outcome, Trial, train
 from benchmarks.own_data.texts import read_texts, write_dataset
 from benchmarks.scaling.baseline import in_threads
 from benchmarks.scaling.runs import SHAKESPEARE, SMALL, new_file, parsed, single
-from murmura.node.create.own_data import OwnData
 from murmura.node.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
 
@@ -119,8 +118,8 @@ class Figures:
             texts = read_texts(())
             paths = [write_dataset(Path(folder, name), {name: texts[name]}) for name in texts]
             size = {key: SMALL[key] for key in ("layers", "width", "heads")}
-            own = OwnData(members=len(paths))
-            run = parsed(new_file(paths[0], size, tokens=self._tokens // len(paths), own=own))
+            own = {"own_data": True, "members": len(paths)}
+            run = parsed(new_file(paths[0], size, tokens=self._tokens // len(paths), **own))
             outcome = self._train(Trial(run=run, honest=len(paths), texts=tuple(map(str, paths))))
         return {"peers": len(paths), "rounds": outcome.rounds} | _fairness(outcome, attacked=False)
 

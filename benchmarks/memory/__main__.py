@@ -15,7 +15,7 @@ from benchmarks.memory.daemons import CONTEXT, Case, measure
 from benchmarks.memory.pipeline import measure_lora, measure_replicas
 from benchmarks.memory.random_model import LLAMA_8B, MINIMAL, write_random_model
 from benchmarks.memory.watching import GB
-from murmura.node.cli.commands.new import model_on_disk
+from murmura.node.create.hub import model_on_disk
 from murmura.node.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
 

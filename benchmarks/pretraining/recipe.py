@@ -14,9 +14,9 @@ from tokenizers import ByteLevelBPETokenizer
 from transformers import PreTrainedTokenizerFast
 
 from murmura.node.create.architecture import Llama
-from murmura.node.create.run_file import Choices, create_corpus_run_file
+from murmura.node.create.choices import Choices
+from murmura.node.create.run_file import create_run_file
 from murmura.protocols.run import AdamWSpec, RunSpec, run_from_plain
-from murmura.swarm.data.shards.survey import locate_shards
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 
@@ -74,10 +74,11 @@ def speedup(earlier: float, half: float, quarter: float) -> float:
 
 
 def _new_run(folder: Path, tokens: int, seed: int) -> RunSpec:
-    corpus = locate_shards(str(folder / "text"), "")
-    assert corpus is not None
-    choices = Choices(name="recipe", model=str(folder / "model"), context=_CONTEXT, tokens=tokens)
-    run = run_from_plain(tomllib.loads(create_corpus_run_file(corpus, choices, lambda line: None)))
+    choices = Choices(
+        name="recipe", model=str(folder / "model"), shards=True, context=_CONTEXT, tokens=tokens
+    )
+    text = create_run_file(str(folder / "text"), choices, lambda line: None)
+    run = run_from_plain(tomllib.loads(text))
     samples = getattr(run.data, "held_out_sequences", 0)
     return replace(run, seed=seed, training=replace(run.training, evaluation_samples=samples))
 

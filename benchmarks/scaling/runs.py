@@ -9,7 +9,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.node.create.run_file import Choices, create_run_file
+from murmura.node.create.choices import Choices
+from murmura.node.create.run_file import create_run_file
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import AdamWSpec, RunSpec, run_from_plain
 

@@ -11,7 +11,6 @@ from typing import Final
 
 from benchmarks.scaling.runs import new_file, parsed
 from benchmarks.week.corpus import sharded_run
-from murmura.node.create.own_data import OwnData
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import RunSpec
 from tests.fakes.signer import SeededSigner
@@ -54,8 +53,8 @@ def setting_of(kind: str, seed: int, folder: Path) -> Setting:
 @functools.cache
 def _base(folder: Path, *, has_own_data: bool) -> Setting:
     texts = [_write_text(folder, member if has_own_data else 0) for member in range(MEMBERS_MAX)]
-    own = OwnData(members=2) if has_own_data else None
-    run = parsed(new_file(texts[0], _SIZE, context=_CONTEXT, tokens=STEPS * 8 * _CONTEXT, own=own))
+    own = {"own_data": True, "members": 2} if has_own_data else {}
+    run = parsed(new_file(texts[0], _SIZE, context=_CONTEXT, tokens=STEPS * 8 * _CONTEXT, **own))
     return Setting(_for_a_week(run), tuple(map(str, texts)))
 
 

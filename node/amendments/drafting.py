@@ -211,7 +211,7 @@ class Drafter:
 
     def _survey(self, run: RunSpec, request: Request) -> tuple[ExamplesSpec, int | None]:
         """Read the new data as the old was read. Returns it, and the context if not the original."""
-        from murmura.node.create.data_summary import summary_of
+        from murmura.swarm.data.corpus.summary import summary_of
         from murmura.swarm.data.corpus.survey import Limits, survey
         from murmura.swarm.data.examples.report import Report
 

@@ -44,15 +44,3 @@ def find_key(owner: PeerID, state_dirs: Iterable[Path], file: Path | None = None
         f"only the run's owner can amend it, and the key {owner} is not {f'in {file}' if file else 'here'}",
         "on the machine that has it, run `murmura owner --backup FILE`; then use `murmura amend --key FILE`",
     )
-
-
-def security_table(owner_key: object, allowlist_owner: object = "") -> str:
-    """Return the `[security]` table of a new run file, or nothing if both are empty."""
-    text = (
-        f'owner_key = "{owner_key}"   # may change the run with `murmura amend`\n'
-        if owner_key
-        else ""
-    )
-    if allowlist_owner:
-        text += f'owner = "{allowlist_owner}"   # this machine\'s node; add peers to the allowlist with `murmura admit`\n'
-    return text and f"\n[security]\n{text}"

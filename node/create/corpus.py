@@ -1,14 +1,18 @@
-"""The `[data]` table of a new run on a sharded corpus, and the report on it."""
+"""Survey a sharded corpus from a sample."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
+from murmura.node.create.choices import Choices
 from murmura.node.create.created_files import store_created
-from murmura.protocols.run import HuggingFaceSpec, ShardsSpec
+from murmura.node.create.draft import without_defaults
+from murmura.node.create.examples import reading_options
+from murmura.node.create.findings import Dataset
+from murmura.node.create.scaling_rules import context_for
+from murmura.node.errors import ConfigError
 from murmura.protocols.run.files import list_of
 from murmura.protocols.shown import counted
 from murmura.swarm.data.corpus.encoding import TokenEncoder
@@ -17,43 +21,66 @@ from murmura.swarm.data.shards.opening import CACHE_BYTES, SHARD_LIST
 from murmura.swarm.data.shards.survey import Located, ShardSurvey, locate_shards, survey_shards
 from murmura.swarm.tokenizers.loading import load_tokenizer
 
+if TYPE_CHECKING:
+    from murmura.node.create.model_folder import ModelFolder
+
 LARGE_BYTES: Final = 32 << 20
 """Less data is tokenized whole within a minute."""
 
 
-def find_corpus(place: str, subset: str, *, required: bool, bytes_min: int) -> Located | None:
-    """Return the shards at a place, unless it has other data or too little. Raises DataError."""
-    corpus = locate_shards(place, subset)
-    if corpus is None and required:
+def find_corpus(place: str, choices: Choices, *, has_weights: bool) -> Located | None:
+    """Return the shards to train on, or None to read the data whole. Raises DataError."""
+    if choices.shards:
+        if corpus := locate_shards(place, choices.subset):
+            return corpus
         raise DataError(
             f"{place} has no training shards: files named *.parquet, *.jsonl, *.jsonl.gz or *.jsonl.zst"
         )
-    return corpus if corpus and (required or corpus.byte_count >= bytes_min) else None
+    if choices.shards is False or choices.needs_examples or has_weights:
+        return None
+    corpus = locate_shards(place, choices.subset)
+    return corpus if corpus and (choices.size or corpus.byte_count >= LARGE_BYTES) else None
 
 
-def shards_table(
-    corpus: Located,
-    model: HuggingFaceSpec,
-    say: Callable[[str], None],
-    *,
-    context: int,
-    held_out: float | None,
-    column: str,
-    subset: str,
-) -> ShardsSpec:
-    """Survey a sample, and store the shard list. Raises DataError, NodeError and OSError."""
-    if held_out == 0:
+def survey_corpus(
+    corpus: Located, choices: Choices, model: ModelFolder, say: Callable[[str], None]
+) -> Dataset:
+    """Read a sample, `say` what it has, and store the shard list. Raises DataError, NodeError."""
+    if choices.split:
+        raise ConfigError(
+            "shards always come from the training split",
+            "remove the split, or read the data whole with `murmura new PATH --no-shards`",
+        )
+    if choices.validation == 0:
         raise DataError("shards need validation data: raise `murmura new PATH --validation SHARE`")
-    encoder = TokenEncoder(model, load_tokenizer(Path(model.folder)), None)
+    context = model.limits.text
+    if not (model.has_weights or choices.context):
+        context = min(model.limits.conversation, context_for(model.spec.parameters))
     say(f"Reading a sample of {corpus.byte_count / 1e6:,.1f} MB of shards")
+    found = _sample(corpus, choices, model, context)
+    for line in _summary(found, context):
+        say(line)
+    folder = store_created({SHARD_LIST: list_of(found.shards)})
+    data = replace(found.data, shard_list=str(folder / SHARD_LIST))
+    return Dataset(
+        table=without_defaults(data),
+        context=context,
+        sequences=data.training_tokens // context,
+        tokens=data.training_tokens,
+        validation_sequences=data.held_out_sequences,
+    )
+
+
+def _sample(corpus: Located, choices: Choices, model: ModelFolder, context: int) -> ShardSurvey:
+    encoder = TokenEncoder(model.spec, load_tokenizer(model.path), None)
     try:
-        found = survey_shards(
+        return survey_shards(
             corpus,
             encoder,
             context=context,
-            held_out=held_out or 0.05,
-            column=column or "text",
-            subset=subset,
+            held_out=choices.validation or 0.05,
+            column=reading_options("", choices).column or "text",
+            subset=choices.subset,
         )
     except DataError as error:
         if "column" not in str(error):
@@ -62,10 +89,11 @@ def shards_table(
             f"{error}: choose the column with `murmura new PATH --column NAME`, or read"
             " conversations with `murmura new PATH --no-shards`"
         ) from error
-    for line in _summary(found, context):
-        say(line)
-    folder = store_created({SHARD_LIST: list_of(found.shards)})
-    return replace(found.data, shard_list=str(folder / SHARD_LIST))
+    except OSError as error:
+        raise ConfigError(
+            f"cannot read a sample: {error.strerror or error}",
+            "point TMPDIR at a directory with room for a shard and its text",
+        ) from error
 
 
 def _summary(found: ShardSurvey, context: int) -> Iterator[str]:

@@ -4,27 +4,36 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 
 from murmura.node.host.config import load, settings_pinned
 from murmura.node.host.files import write_atomically
 from murmura.node.host.node_user import node_user
-from murmura.node.host.paths import make_private_dir
+from murmura.node.host.paths import Paths, make_private_dir
 
 
 def store_created(files: Mapping[str, bytes]) -> Path:
     """Write files to a directory that is named after their content, and return it. Raises NodeError."""
-    state_dir = load({}).paths.state_dir
-    if os.geteuid() == 0 and (user := node_user(state_dir)):
-        with settings_pinned(None), user.acting():
-            return store_created(files)
     digest = hashlib.sha256()
     for name, content in sorted(files.items()):
         digest.update(name.encode() + hashlib.sha256(content).digest())
-    folder = state_dir.absolute() / "created" / digest.hexdigest()[:16]
-    make_private_dir(state_dir)
-    make_private_dir(folder)
-    for name, content in files.items():
-        write_atomically(folder / name, content)
+    with as_state_owner() as paths:
+        folder = paths.state_dir.absolute() / "created" / digest.hexdigest()[:16]
+        make_private_dir(paths.state_dir)
+        make_private_dir(folder)
+        for name, content in files.items():
+            write_atomically(folder / name, content)
     return folder
+
+
+@contextmanager
+def as_state_owner() -> Iterator[Paths]:
+    """Yield the node's paths. Root acts as their owner meanwhile. Raises NodeError."""
+    paths = load({}).paths
+    if os.geteuid() == 0 and (user := node_user(paths.state_dir)):
+        with settings_pinned(None), user.acting():
+            yield load({}).paths
+    else:
+        yield paths

@@ -6,16 +6,56 @@ import functools
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
+from murmura.node.create.choices import Choices
+from murmura.node.create.draft import Commented, Draft
+from murmura.node.create.drafting import draft_run
+from murmura.node.create.findings import Findings
 from murmura.node.errors import ConfigError
-from murmura.node.run.forecast import Machine, describe_need, forecasts, least_need
+from murmura.node.host.config import load
+from murmura.node.run.forecast import Machine, describe_need, forecasts, least_need, usable_machine
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run.traits import Feature, modes_with
+from murmura.swarm.files.weights import weights_digest
 from murmura.swarm.models.cut import Cut, even_layers, layers_for_memory
 from murmura.swarm.pipeline.planning.forecast import forecast_of
 
+if TYPE_CHECKING:
+    from murmura.node.create.model_folder import ModelFolder
+
 _RANK: Final = 16
 _STAGES_MAX: Final = 64
+
+
+def fitted_draft(
+    choices: Choices, found: Findings, model: ModelFolder, say: Callable[[str], None]
+) -> Draft:
+    """Return the draft with the best setup that fits in memory. Raises ConfigError, DataError."""
+
+    def draft_of(setup: Setup) -> Draft:
+        tried = setup.applied_to(choices)
+        draft = draft_run(tried, replace(found, model=model.spec_for(tried, found.data.context)))
+        layers = Commented(setup.layers or None, "in each stage")
+        return draft.with_keys(tried.run_mode, {"layers": layers})
+
+    fitter = Fitter(
+        run_of=lambda setup: draft_of(setup).run(),
+        machines=list(map(Machine, choices.memory)) or [usable_machine(load({}).config)],
+        pretrained=found.has_weights,
+        may_split=bool(modes_with(Feature.NEW, Feature.SPLIT_MODEL, choices.data_feature)),
+    )
+    setup = fitter.choose(Setup.of(choices), say)
+    if setup.base_bits == 4:
+        from murmura.swarm.huggingface.quantization import bitsandbytes  # loads torch
+
+        bitsandbytes()  # raises if it is not installed
+    if not (setup.stages and found.has_weights):
+        return draft_of(setup)
+    digest = Commented(
+        weights_digest(model.path, model.spec.files), "lets a node download only its stage"
+    )
+    return draft_of(setup).with_keys(choices.run_mode, {"weights_sha256": digest})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,6 +67,24 @@ class Setup:
     optimizer_bits: Literal[8, 32] | None = None
     stages: int = 0
     layers: tuple[int, ...] = ()
+
+    @classmethod
+    def of(cls, choices: Choices) -> Setup:
+        return cls(
+            rank=choices.rank,
+            base_bits=choices.base_bits,
+            optimizer_bits=choices.optimizer_bits,
+            stages=choices.stages,
+        )
+
+    def applied_to(self, choices: Choices) -> Choices:
+        return replace(
+            choices,
+            rank=self.rank,
+            base_bits=self.base_bits,
+            optimizer_bits=self.optimizer_bits,
+            stages=self.stages,
+        )
 
     @property
     def flags(self) -> str:
@@ -87,15 +145,15 @@ class Fitter:
     def _placed(self, setup: Setup) -> Setup | None:
         """Return the setup with its layers assigned to stages, or None if it does not fit."""
         run = self.run_of(setup)
-        assert isinstance(run.model, HuggingFaceSpec)
+        model = run.model.require(HuggingFaceSpec)
         if self._fits(run):  # even stages are the fastest
-            return replace(setup, layers=even_layers(run.model, setup.stages))
+            return replace(setup, layers=even_layers(model, setup.stages))
         if not setup.stages:
             return None
         machines = itertools.islice(itertools.cycle(self.machines), setup.stages)
         sizes = [machine.gpu_bytes or machine.host_bytes for machine in machines]
         try:
-            layers = layers_for_memory(run.model.layers, sizes, functools.partial(self._cost, run))
+            layers = layers_for_memory(model.layers, sizes, functools.partial(self._cost, run))
         except ValueError:
             return None
         placed = replace(setup, layers=layers)
@@ -119,8 +177,7 @@ class Fitter:
         )
 
     def _alternatives(self, wanted: Setup, besides: Setup | None = None) -> str:
-        model = self.run_of(wanted).model
-        assert isinstance(model, HuggingFaceSpec)
+        model = self.run_of(wanted).model.require(HuggingFaceSpec)
         free = Setup(rank=min(wanted.rank, _RANK), stages=wanted.stages)
         found = [None if besides else self._first(self._cheaper(free))]
         if self.may_split and len(self.machines) == 1:

@@ -6,12 +6,12 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
-from murmura.protocols.run.training import Goal
-
 FLOPS_PER_CORE: Final = 2e10
 """Typical float32 training throughput per core; measured from 1.2e10 to 6e10."""
 HOURS: Final = 2.0
 """The default limit on the time that one such machine needs."""
+_PASSES_MAX: Final = 10**6
+"""The limit of `training.passes`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,26 +32,15 @@ class Length:
             asked or max(least, min(usual_passes * per_pass, HOURS * 3600 * per_second))
         )
 
-    def key(self, tokens: int, per_pass: int) -> str:
-        """Return the run file line for a run of this many tokens."""
-        if self.passes or not (self.tokens or tokens % per_pass):
-            return f"passes = {self.passes or tokens // per_pass}"
-        return f"tokens = {tokens}"
+    def stated(self, tokens: int, *, per_pass: int) -> tuple[str, float]:
+        """Return the key and the value with which a run file states this many tokens."""
+        passes, rest = divmod(tokens, per_pass)
+        if self.passes or not (self.tokens or rest or passes > _PASSES_MAX):
+            return "passes", self.passes or passes
+        return "tokens", tokens
 
 
 AUTOMATIC: Final = Length()
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Amount:
-    """What a model's settings depend on, whatever the data kind."""
-
-    context: int
-    sequences: int
-    tokens: int
-    validation_sequences: int
-    teach: Goal = "skill"
-    is_plain_text: bool = True
 
 
 def describe_passes(passes: float) -> str:

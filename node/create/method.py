@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from typing import Final
 
-from murmura.node.create.byte_model import FLOPS_PER_CORE
+from murmura.node.create.draft import Commented, Draft
+from murmura.node.create.findings import Findings
+from murmura.node.create.length import FLOPS_PER_CORE
 from murmura.node.modes import info_of
-from murmura.protocols.run import RunSpec
-from murmura.protocols.run.model import Transformer
 from murmura.protocols.shown import duration
 from murmura.swarm.mode_info import Machine
 from murmura.swarm.models import footprint
@@ -19,22 +18,18 @@ _NODES: Final = 4
 
 
 def with_method(
-    text: str,
-    run: RunSpec,
-    upload_bytes_s: float,
-    *,
-    cores: int,
-    sample_tokens: float,
-    say: Callable[[str], None],
-) -> str:
-    """Return the text of the run's file with the method that suits the link."""
+    draft: Draft, found: Findings, upload_bytes_s: float, say: Callable[[str], None]
+) -> Draft:
+    """Return the draft with the method that suits the link."""
+    run = draft.run()
     info = info_of(run.mode)
     assert info.best_method is not None
     assert info.scaling is not None
-    assert isinstance(run.model, Transformer)
-    parameters = footprint.parameters_of(run.model, footprint.whole(run.model))
-    flops = sample_tokens * (4 * parameters + 2 * trained_numbers(run))
-    machine = Machine(flops / (cores * FLOPS_PER_CORE), 0.0, upload_bytes_s)
+    model = run.model.transformer
+    assert model is not None
+    parameters = footprint.parameters_of(model, footprint.whole(model))
+    flops = found.data.sequence_tokens * (4 * parameters + 2 * trained_numbers(run))
+    machine = Machine(flops / (found.cores * FLOPS_PER_CORE), 0.0, upload_bytes_s)
     best = info.best_method(run, _NODES, machine)
     method = best.name
     forecast = best.forecast
@@ -53,6 +48,6 @@ def with_method(
             " (`murmura plan` measures it)"
         )
     if method == "diloco":
-        return text
-    line = f'method = "{method}"       # for {upload_bytes_s * 8 / 1e6:g} Mbit/s of upload'
-    return re.sub(r"(?m)^codec = .*\naggregate = .*$", line, text)
+        return draft
+    chosen = Commented(method, f"for {upload_bytes_s * 8 / 1e6:g} Mbit/s of upload")
+    return draft.with_keys(run.mode, {"method": chosen, "codec": None, "aggregate": None})

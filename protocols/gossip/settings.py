@@ -19,6 +19,7 @@ class GossipSpec:
 
     TRAITS: ClassVar[ModeTraits] = ModeTraits(
         lacks={
+            Feature.UPLOAD: "it has no outer method",
             Feature.SPLIT_MODEL: "every peer holds the whole model",
             Feature.SHARDS: "its peers do not divide one order of the data",
             Feature.VERIFICATION: "there is no common state from which to recompute an update",

@@ -31,6 +31,7 @@ class MoeSpec:
 
     TRAITS: ClassVar[ModeTraits] = ModeTraits(
         lacks={
+            Feature.UPLOAD: "it has no outer method",
             Feature.NEW: "its run file is written by hand, as in `murmura help tutorial-moe`",
             Feature.HUGGING_FACE: "only the byte-level transformer has remote experts",
             Feature.OWN_DATA: "it sends activations to other members",

@@ -24,6 +24,7 @@ class PipelineSpec:
 
     TRAITS: ClassVar[ModeTraits] = ModeTraits(
         lacks={
+            Feature.UPLOAD: "it has no outer method",
             Feature.OTHER_OPTIMIZERS: "its stages implement only AdamW",
             Feature.OWN_DATA: "it sends tokens and activations to other members",
             Feature.IMAGES: "only language models can be split into stages",

@@ -19,6 +19,8 @@ class RoutedSpec:
 
     TRAITS: ClassVar[ModeTraits] = ModeTraits(
         lacks={
+            Feature.UPLOAD: "experts are trained apart",
+            Feature.SHARED_MODEL: "experts are trained apart",
             Feature.FULL_TRAINING: "experts are LoRA adapters of a Hugging Face model",
             Feature.SPLIT_MODEL: "every peer holds the whole model",
             Feature.SHARED_DATA: "each expert learns one member's data",

@@ -19,6 +19,8 @@ class Feature(Enum):
     """Something that users expect of every mode. A value completes the sentence "A run can ..."."""
 
     NEW = "be created with `murmura new`"
+    UPLOAD = "choose its settings for an upload bandwidth"
+    SHARED_MODEL = "combine its members' work during training"
     HUGGING_FACE = "train a Hugging Face model"
     FULL_TRAINING = "train all of a model's parameters"
     SPLIT_MODEL = "split a model over several machines"
@@ -72,7 +74,14 @@ _EARLIER_FLAGS: Final = {
 _UNDECLARED: Final = "the mode does not declare it"
 _WITHOUT_TRAITS: Final = ModeTraits(
     lacks=dict.fromkeys(
-        (Feature.NEW, Feature.SPLIT_MODEL, Feature.SHARDS, *_EARLIER_FLAGS.values()), _UNDECLARED
+        (
+            Feature.NEW,
+            Feature.UPLOAD,
+            Feature.SPLIT_MODEL,
+            Feature.SHARDS,
+            *_EARLIER_FLAGS.values(),
+        ),
+        _UNDECLARED,
     )
 )
 

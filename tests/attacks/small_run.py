@@ -32,10 +32,15 @@ def write_text(path, words=WORDS):
     return path
 
 
-def small_run(folder, *, steps=160, own=None, **table):
+def small_run(folder, *, steps=160, own_data=False, members=0, **table):
     size = {"layers": 1, "width": 32, "heads": 2}
     text = new_file(
-        write_text(folder / "text.txt"), size, context=32, tokens=steps * 8 * 32, own=own
+        write_text(folder / "text.txt"),
+        size,
+        context=32,
+        tokens=steps * 8 * 32,
+        own_data=own_data,
+        members=members,
     )
     run = parsed(text)
     return replace(

@@ -8,7 +8,6 @@ import trio
 
 from benchmarks.byzantine.malicious import ATTACKS, Attack, Conspiracy, noise, scaled
 from benchmarks.virtual.swarm import Machine, simulate
-from murmura.node.create.own_data import OwnData
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import AdamWSpec, DigitsSpec, MlpSpec, RunSpec, TrainingSpec
@@ -217,7 +216,7 @@ def test_unequal_machines_latecomers_and_other_texts_keep_their_say(tmp_path, ki
             run, optimizer=AdamWSpec(lr=3e-3), table=replace(run.table, recipe="fine-tuning")
         )
     if kind == "own data":
-        run = small_run(tmp_path, own=OwnData(members=3))
+        run = small_run(tmp_path, own_data=True, members=3)
         other = write_text(tmp_path / "other.txt", ["模型", "训练", "数据", "1234", "{}"])
         texts = [str(tmp_path / "text.txt")] * 4 + [str(other)]
     costs = [Cost(0.01, 0.02), Cost(0.05), Cost(0.08, 0.01), Cost(0.05, 0.05), Cost(0.02)]

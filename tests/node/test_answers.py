@@ -9,7 +9,6 @@ import torch
 
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.cli.entry import run as cli
-from murmura.node.create.own_data import OwnData
 from murmura.node.monitoring.status import one_line
 from murmura.node.run.last_run import keep_last_run
 from murmura.swarm.answers import sampled
@@ -203,7 +202,14 @@ def test_two_members_learn_the_facts_and_show_their_score(tmp_path, kind, murmur
     is_own = kind != "pipeline"
     parts = [ROWS[0::2], ROWS[1::2]] if is_own else [ROWS, ROWS]
     files = [write_rows(tmp_path / f"{n}.jsonl", rows) for n, rows in enumerate(parts)]
-    options = {"own": OwnData(mode=kind, members=2), "batch": 3, "passes": 120.0, "lr": 0.004}
+    options = {
+        "own_data": True,
+        "mode": kind,
+        "members": 2,
+        "batch": 3,
+        "passes": 120.0,
+        "lr": 0.004,
+    }
     write_run(
         tmp_path,
         files[0],

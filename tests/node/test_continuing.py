@@ -7,7 +7,6 @@ import torch
 import trio
 
 from murmura.node.amendments.drafting import Drafter, NewLength, Request
-from murmura.node.amendments.keys import security_table
 from murmura.node.amendments.store import Store
 from murmura.node.assembly.startup import _amended
 from murmura.node.errors import NodeError
@@ -20,6 +19,7 @@ from murmura.swarm.state.checkpoint import FOLDER, scan
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint
 from murmura.swarm.state.start import PARAMETERS_SUFFIX
 from tests.node import nodes, test_adaptive, test_final_model
+from tests.node.owners import security_table
 from tests.node.test_adaptive import finish, reached, steps  # noqa: F401 - a fixture
 from tests.node.test_collective import finished, play, until
 from tests.protocols.test_amendments import OWNER

@@ -14,7 +14,6 @@ from safetensors.torch import load_file
 from benchmarks.own_data.texts import score
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.cli.render import status_lines
-from murmura.node.create.own_data import OwnData
 from murmura.node.host.http_address import HttpAddress
 from murmura.node.monitoring.http_server import open_server
 from murmura.node.monitoring.status import build_status
@@ -46,7 +45,7 @@ def write_text(folder, name, lines):
 
 
 def write_run(folder, data, *, passes=2, **own):
-    text = run_file_for(str(data), own=OwnData(**own), context=32, passes=passes)
+    text = run_file_for(str(data), own_data=True, **own, context=32, passes=passes)
     keys = {"layers": 1, "width": 16, "steps": STEPS, "evaluate_every": 8, "warmup_steps": 0}
     (folder / "run.toml").write_text(edited(text, **keys))
 
@@ -150,7 +149,13 @@ def test_conversations_with_other_columns_need_no_template(tmp_path, sent, monke
     second = write_text(tmp_path, "two", 2).parent
     rows = [{"x": f"Why {n}?", f"{MARKER}2": f"The {MARKER} {n}" * bool(n)} for n in range(12)]
     write_rows(second / "rows.jsonl", rows)
-    options = {"rank": rank, "prompt_column": (f"{MARKER}1",), "own": OwnData(mode=mode, members=2)}
+    options = {
+        "rank": rank,
+        "prompt_column": (f"{MARKER}1",),
+        "own_data": True,
+        "mode": mode,
+        "members": 2,
+    }
     text = run_file_for(str(first), model=str(model), **options)
     (tmp_path / "run.toml").write_text(edited(text, steps=8, warmup_steps=0))
     tokenizer = load_tokenizer(model)

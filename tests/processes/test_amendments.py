@@ -10,10 +10,11 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from murmura.node.amendments.keys import default_key, security_table
+from murmura.node.amendments.keys import default_key
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.control.local import LocalNode
 from murmura.node.errors import NodeError
+from tests.node.owners import security_table
 from tests.node.processes import Daemon, daemons
 from tests.patience import PATIENCE_S
 from tests.processes.test_mixed_releases import released  # noqa: F401 - a fixture

@@ -3,9 +3,9 @@
 import pytest
 import torch
 
-from murmura.node.amendments.keys import default_key, security_table
+from murmura.node.amendments.keys import default_key
 from murmura.node.cli.commands.new import run_file_for
-from murmura.node.create.own_data import OwnData
+from tests.node.owners import security_table
 from tests.node.processes import Daemon, daemons
 from tests.processes.test_amendments import FLAGS, amend, finished, weights
 from tests.swarm.data.corpus.runs import edited, write_rows
@@ -28,7 +28,7 @@ def test_a_run_on_own_data_is_extended_and_rewound(tmp_path_factory):
     rows = [{"body": f"{n} green bottles"} for n in range(200)]
     mine = str(write_rows(folder / "mine.jsonl", rows[:100]))
     with daemons() as started:
-        owner, join = found(folder, started, "--private", own=OwnData(members=2))
+        owner, join = found(folder, started, "--private", own_data=True, members=2)
         started.append(member := Daemon(folder / "1", mine, "--column", "body", *join))
         assert finished(started, 0) == {24}
         assert "its own data" in owner.command("amend", "--data", mine).stderr

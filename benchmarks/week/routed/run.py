@@ -12,7 +12,6 @@ from typing import Final
 
 from benchmarks.scaling.runs import new_file, parsed
 from benchmarks.week.runs import OWNER, Setting
-from murmura.node.create.own_data import OwnData
 from murmura.protocols.run import RunSpec
 from tests.swarm.huggingface.families import write_family
 
@@ -38,7 +37,7 @@ def _run(folder: Path) -> RunSpec:
     write_faq(faq := folder / "faq.jsonl", 0, 0)
     with redirect_stderr(io.StringIO()):  # a progress bar
         model = write_family("smollm2", folder / "model", num_hidden_layers=1)
-    run = parsed(new_file(faq, {}, model=str(model), rank=2, own=OwnData(mode="routed")))
+    run = parsed(new_file(faq, {}, model=str(model), rank=2, experts=True))
     return replace(
         run,
         training=replace(run.training, steps=STEPS, passes=0, batch=1),

@@ -13,7 +13,6 @@ from murmura.node.amendments.drafting import Drafter, NewLength, Request
 from murmura.node.amendments.keys import find_key
 from murmura.node.amendments.store import Store
 from murmura.node.amendments.weights import Daemon, Rewind
-from murmura.node.cli.commands.new import data_on_disk
 from murmura.node.cli.options import (
     ChosenNode,
     FiniteRange,
@@ -24,6 +23,7 @@ from murmura.node.cli.options import (
     print_json,
 )
 from murmura.node.control.client import open_control
+from murmura.node.create.hub import data_on_disk
 from murmura.node.errors import ConfigError, ControlError, NotRunningError, PermissionRefusedError
 from murmura.node.host.files import exclusive
 from murmura.node.host.hints import complete_hints

@@ -12,7 +12,6 @@ from typing import Any, Final
 
 import click
 
-from murmura.node.cli.commands.new import data_on_disk, model_on_disk
 from murmura.node.cli.model_options import compute_options, expert_option, load_settings
 from murmura.node.cli.options import (
     ChosenNode,
@@ -23,6 +22,7 @@ from murmura.node.cli.options import (
     print_json,
     print_warnings,
 )
+from murmura.node.create.hub import data_on_disk, model_on_disk
 from murmura.node.errors import ConfigError, NodeError
 from murmura.node.host.paths import Paths
 from murmura.node.run.snapshot import snapshot_path

@@ -184,7 +184,7 @@ def _own_copy(config: NodeConfig, text: str) -> str:
 def _on_text(effective: Effective, text: str, *, start_over: bool = False) -> Effective:
     """Return the settings of a node that trains on this text. Raises NodeError."""
     from murmura.node.cli.changed_run import run_file_for_text
-    from murmura.node.cli.commands.new import kept_path, kept_run_file
+    from murmura.node.create.kept import kept_path, kept_run_file
     from murmura.node.run.file import read_run_file
 
     config = effective.config
@@ -317,7 +317,7 @@ def command(
     effective = load(given, config_file=Path(config_file) if config_file else None)
     reading_options(effective.config)
     if effective.config.model:
-        from murmura.node.cli.commands.new import model_on_disk
+        from murmura.node.create.hub import model_on_disk
 
         config = dataclasses.replace(effective.config, model=model_on_disk(effective.config.model))
         effective = dataclasses.replace(effective, config=config)

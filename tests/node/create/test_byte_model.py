@@ -10,21 +10,21 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from murmura.node.cli.commands.new import kept_run_file
+from murmura.node.cli.commands.new import run_file_for
 from murmura.node.create.byte_model import (
     BATCH,
-    FLOPS_PER_CORE,
-    HOURS,
     SIZES,
     _tokens_for,
-    name_of,
-    new_run,
     size_for,
 )
-from murmura.node.create.length import AUTOMATIC
+from murmura.node.create.choices import Choices
+from murmura.node.create.drafting import draft_run
+from murmura.node.create.kept import kept_run_file
+from murmura.node.create.length import AUTOMATIC, FLOPS_PER_CORE, HOURS
+from murmura.node.create.run_file import name_of
+from murmura.node.errors import ConfigError
 from murmura.protocols.run import ByteTransformerSpec, run_from_plain
-
-DATA = {"pattern": "/home/somebody/letters", "sha256": "0" * 64}
+from tests.node.create.findings import findings
 
 
 @seed(1)
@@ -37,8 +37,8 @@ DATA = {"pattern": "/home/somebody/letters", "sha256": "0" * 64}
 def test_it_is_a_run_with_the_name_and_place_that_were_given(
     name: str, place: str, text_bytes: int, cores: int
 ) -> None:
-    data = DATA | {"pattern": place}
-    text = new_run(name, data, ["1 file"], text_bytes=text_bytes, cores=cores)
+    found = findings(tokens=text_bytes, cores=cores, pattern=place)
+    text = draft_run(Choices(name=name), found).text()
     run = run_from_plain(tomllib.loads(text))
     assert (run.name, run.mode, run.data.pattern) == (name, "collective", place)  # type: ignore[union-attr]
     assert run.optimizer.warmup_steps < run.training.steps
@@ -83,6 +83,13 @@ def test_one_machine_trains_it_in_some_hours() -> None:
 )
 def test_a_run_is_called_like_its_text(place: str, name: str) -> None:
     assert name_of(place) == name
+
+
+@pytest.mark.parametrize("own_data", [False, True])
+def test_less_text_than_one_sequence_is_refused(tmp_path: Path, own_data: bool) -> None:
+    (tmp_path / "a.txt").write_text("hello")
+    with pytest.raises(ConfigError, match="too few"):
+        run_file_for(str(tmp_path), own_data=own_data)
 
 
 def test_a_kept_run_file_is_replaced_for_new_text_but_not_for_new_comments(tmp_path: Path) -> None:

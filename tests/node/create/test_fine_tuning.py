@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from murmura.node.cli.commands.new import run_file_for
-from murmura.node.create.fine_tuning import STEPS_MIN, new_tuned_run
-from murmura.node.create.length import Length
+from murmura.node.create.choices import Choices
+from murmura.node.create.drafting import draft_run
+from murmura.node.create.fine_tuning import STEPS_MIN
 from murmura.node.errors import ConfigError
 from murmura.protocols.run import HuggingFaceSpec, run_from_plain
+from tests.node.create.findings import findings
 from tests.swarm.huggingface.folders import make_folder, write_letters
-
-DATA = {"kind": "documents", "pattern": "/letters", "sha256": "0" * 64}
 
 
 @pytest.mark.parametrize("parameters", [40_000, 135_000_000, 70_000_000_000])
@@ -32,13 +32,8 @@ def test_it_is_a_run_with_this_model(
         vocabulary=300,
         folder='/home/ann/"my" model',
     )
-    text = new_tuned_run(
-        *("letters", DATA, ["1 file"], model),
-        has_weights=has_weights,
-        text_bytes=text_bytes,
-        cores=2,
-        stages=stages,
-    )
+    found = findings(model, tokens=text_bytes // 4, context=25, has_weights=has_weights)
+    text = draft_run(Choices(name="letters", stages=stages), found).text()
     run = run_from_plain(tomllib.loads(text))
     assert run.model == model
     assert run.model.folder == model.folder  # type: ignore[union-attr]
@@ -64,15 +59,5 @@ def test_a_long_run_has_batches_of_about_32k_tokens(sequences, length, batch):
     model = HuggingFaceSpec(
         kind="huggingface", sha256="1" * 64, parameters=10**8, layers=3, width=64, vocabulary=300
     )
-    text = new_tuned_run(
-        "long",
-        DATA,
-        [],
-        model,
-        has_weights=True,
-        cores=2,
-        sequences=sequences,
-        tokens=sequences * length,
-        length=Length(passes=1),
-    )
-    assert tomllib.loads(text)["training"]["batch"] == batch
+    found = findings(model, tokens=sequences * length, context=length)
+    assert draft_run(Choices(name="long", passes=1), found).run().training.batch == batch

@@ -1,7 +1,6 @@
 """`murmura new` picks what fits, and forecasts separate the host from the GPU."""
 
 import dataclasses
-import tomllib
 
 import click
 import pytest
@@ -9,15 +8,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from murmura.node.cli.options import MemorySizes
-from murmura.node.create.fine_tuning import new_tuned_run
+from murmura.node.create.choices import Choices
+from murmura.node.create.drafting import draft_run
 from murmura.node.create.fitting import Fitter, Setup
 from murmura.node.errors import ConfigError
 from murmura.node.host.config import NodeConfig
 from murmura.node.run import forecast
 from murmura.node.run.forecast import Machine, check_fits, fitting_stages
-from murmura.protocols.run import HuggingFaceSpec, run_from_plain
+from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.models.footprint import Activations, Savings, whole
+from tests.node.create.findings import findings
 
 GB = 1 << 30
 MODEL = HuggingFaceSpec(
@@ -35,15 +36,9 @@ def run_of(setup):
     if setup.rank:
         lora = LoraSpec(rank=setup.rank, alpha=32.0, targets=tuple("qkvogud"))
         model = dataclasses.replace(MODEL, lora=lora, base_bits=setup.base_bits or 16)
-    text = new_tuned_run(
-        *("big", {"kind": "documents", "pattern": "text", "sha256": "0" * 64}, (), model),
-        has_weights=True,
-        cores=1,
-        stages=setup.stages,
-        layers=setup.layers,
-        optimizer_bits=setup.optimizer_bits or 32,
-    )
-    return run_from_plain(tomllib.loads(text))
+    choices = setup.applied_to(Choices(name="big"))
+    draft = draft_run(choices, findings(model, context=model.context, cores=1))
+    return draft.with_keys(choices.run_mode, {"layers": setup.layers or None}).run()
 
 
 def choose(*sizes, pretrained=True, say=lambda _: None, **wanted):

@@ -3,8 +3,8 @@ from types import SimpleNamespace
 import pytest
 
 from benchmarks.scaling.runs import new_file, parsed
-from murmura.node.create.own_data import OwnData
-from murmura.node.create.run_file import Choices, create_run_file
+from murmura.node.create.choices import Choices
+from murmura.node.create.run_file import create_run_file
 from murmura.node.errors import ConfigError
 from murmura.node.run import planning
 from murmura.node.run.file import check_node_options
@@ -56,7 +56,7 @@ def test_a_method_that_is_not_installed_is_refused_before_the_node_trains(tmp_pa
 
 def test_a_bandwidth_that_would_have_no_effect_is_refused(tmp_path):
     with pytest.raises(ConfigError, match="upload bandwidth"):
-        new_file(tmp_path, {}, own=OwnData(), upload=1e5)
+        new_file(tmp_path, {}, own_data=True, upload=1e5)
 
 
 @pytest.mark.parametrize("nodes", [2, 8, 64])

@@ -5,7 +5,6 @@ import tomllib
 import pytest
 
 from murmura.node.cli.entry import run as cli
-from murmura.node.create.own_data import OwnData
 from murmura.protocols.run import run_from_plain
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.data.corpus.goal import GoalGuess
@@ -65,7 +64,7 @@ def test_a_skill_keeps_its_validation_and_has_no_new_key(tmp_path, model, option
 
 @pytest.mark.parametrize(("teach", "rows"), [("facts", 20), ("skill", 18)])
 def test_the_limit_on_passes_does_not_shorten_the_founders_run(tmp_path, model, teach, rows):
-    run = new(write_rows(tmp_path / "faq.jsonl", faq(20)), model, own=OwnData(), teach=teach)
+    run = new(write_rows(tmp_path / "faq.jsonl", faq(20)), model, own_data=True, teach=teach)
     quota = open_task(run).quota
     assert (quota.sequences, quota.samples) == (rows, run.training.steps * run.training.batch)
     assert quota.samples >= 20 * rows

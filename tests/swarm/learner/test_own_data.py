@@ -10,7 +10,6 @@ import pytest
 import torch
 
 from murmura.node.cli.entry import run as cli
-from murmura.node.create.own_data import OwnData
 from murmura.protocols.amendments.amendment import Phase
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
@@ -58,7 +57,7 @@ def test_a_quota_spreads_a_limited_number_of_passes_over_the_run(sequences):
 
 
 def test_a_small_founder_is_not_overtrained_by_the_minimum_length(text):
-    quota = open_task(new(text, own=OwnData())).quota
+    quota = open_task(new(text, own_data=True)).quota
     assert quota.samples == 10 * quota.sequences < quota.training.steps
 
 
@@ -139,7 +138,7 @@ def test_corrected_capitals_change_the_validation_data_but_an_upgrade_does_not(t
         rows = [{"question": f"Door {n}?", "answer": answer} for n in range(20)]
         return write_rows(tmp_path / "faq.jsonl", rows)
 
-    run = new(write("sesame"), make_folder(tmp_path / "model"), own=OwnData(), teach="skill")
+    run = new(write("sesame"), make_folder(tmp_path / "model"), own_data=True, teach="skill")
     corpus = open_task(run).text
     (tmp_path / "own-validation").write_bytes(keys_digest(corpus.validation))
     assert not record_validation(corpus, tmp_path)

@@ -5,7 +5,6 @@ import math
 import numpy as np
 import pytest
 
-from murmura.node.create.own_data import OwnData
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.swarm.routed.payload import PayloadFormat
 from tests.swarm.data.corpus.runs import new
@@ -16,7 +15,7 @@ from tests.swarm.huggingface.folders import make_folder, write_letters
 def form(tmp_path_factory):
     folder = tmp_path_factory.mktemp("run")
     letters, model = write_letters(folder / "letters"), make_folder(folder / "model")
-    return PayloadFormat(new(letters, model, rank=2, own=OwnData(mode="routed")))
+    return PayloadFormat(new(letters, model, rank=2, experts=True))
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,6 @@ import re
 import tomllib
 
 from murmura.node.cli.commands.new import run_file_for
-from murmura.node.create.own_data import OwnData
 from murmura.protocols.run import run_from_plain
 from tests.swarm.huggingface.folders import make_folder
 
@@ -38,6 +37,6 @@ def new(data, model="", edit=None, **options):
 def write_routed_run(folder):
     """Write a tiny model, an FAQ and the file of a run of experts on them."""
     model, rows = make_folder(folder / "model"), write_rows(folder / "faq.jsonl", faq(8))
-    text = run_file_for(str(rows), model=str(model), rank=4, own=OwnData(mode="routed"))
+    text = run_file_for(str(rows), model=str(model), rank=4, experts=True)
     (path := folder / "routed.toml").write_text(text)
     return path

@@ -7,8 +7,9 @@ import tomllib
 import pytest
 import torch
 
-from murmura.node.amendments.keys import default_key, security_table
-from murmura.node.cli.commands.new import kept_run_file, run_file_for
+from murmura.node.amendments.keys import default_key
+from murmura.node.cli.commands.new import run_file_for
+from murmura.node.create.kept import kept_run_file
 from murmura.node.errors import ConfigError
 from murmura.node.run.file import read_run_file
 from murmura.protocols.run import run_from_canonical_bytes_untrusted, run_from_plain
@@ -17,6 +18,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.kinds.data.registry import data_kind
 from murmura.swarm.kinds.opening import open_text
 from murmura.swarm.learner.task import open_task
+from tests.node.owners import security_table
 from tests.swarm.data.corpus.runs import faq, new, write_rows
 from tests.swarm.data.legacy.runs import legacy_run_file
 from tests.swarm.huggingface.families import write_family

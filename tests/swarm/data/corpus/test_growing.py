@@ -6,7 +6,6 @@ import pytest
 
 from murmura.node.amendments.drafting import Drafter, Request
 from murmura.node.amendments.store import Store
-from murmura.node.create.own_data import OwnData
 from murmura.protocols.run.security import SecuritySpec
 from murmura.swarm.kinds.opening import open_text
 from tests.fakes.signer import SeededSigner
@@ -34,14 +33,14 @@ def write_document(path, numbers):
     path.write_text(" ".join(map(str, numbers)))
 
 
-@pytest.mark.parametrize("own", [None, OwnData()], ids=["amended", "own"])
+@pytest.mark.parametrize("own", [False, True], ids=["amended", "own"])
 @pytest.mark.parametrize("tuned", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_added_data_moves_no_sequence_between_the_splits(tmp_path, tuned, own):
     data = tmp_path / "data"
     write_document(data / "b.txt", range(8000))
     if tuned:
         write_rows(data / "faq.jsonl", faq(100))
-    run = new(data, make_folder(tmp_path / "model") if tuned else "", own=own)
+    run = new(data, make_folder(tmp_path / "model") if tuned else "", own_data=own)
     run = replace(run, security=SecuritySpec(owner_key=str(OWNER)))
     before = splits(run, data, tmp_path)
     write_document(data / "a.txt", range(10_000, 30_000))

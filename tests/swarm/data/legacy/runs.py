@@ -1,14 +1,15 @@
-"""Run files of the kinds `documents` and `chats`, as an earlier `murmura new` wrote them."""
+"""Run files of the kind `chats`, as an earlier `murmura new` wrote them."""
 
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.node.create.byte_model import new_run
-from murmura.node.create.fine_tuning import new_tuned_run
+from murmura.node.create.design import model_table, schedule_keys
+from murmura.node.create.draft import Draft
 from murmura.protocols.run import TurnsSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.documents import read_documents
+from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.model_files.extra import quietly
 from murmura.swarm.model_files.folder import end_of_text
 from murmura.swarm.model_files.offline import offline
@@ -18,23 +19,36 @@ _QUESTION: Final = "User: "
 _REPLY: Final = "\n\nAssistant: "
 
 
-def legacy_run_file(data, model=None, stages=0):
-    """Return a run of the kind `documents`, or of the kind `chats` if there is a model."""
-    turns = model and turns_of(model)
+def legacy_run_file(data, model, stages=0):
+    turns = turns_of(model)
     found = read_documents(str(data), bytes_max=1 << 24, turns=turns)
-    table = {
-        "kind": "chats" if turns else "documents",
-        "pattern": str(data),
-        "sha256": found.sha256,
-    }
-    size = {"text_bytes": len(found.data), "cores": 1}
-    if model is None:
-        return new_run("old", table, (), **size)
-    from murmura.swarm.huggingface.opening import describe
-
     spec, _ = describe(model, tied=False if stages else None)
-    table["turns"] = encode(turns)
-    return new_tuned_run("old", table, (), spec, has_weights=True, stages=stages, **size)
+    if stages:
+        mode = "pipeline"
+        table = {"stages": stages, "microbatches": 8, "direct": True, "rebalance_s": 300}
+    else:
+        mode = "collective"
+        table = {"local_steps": 30, "codec": "int8", "aggregate": "clip"}
+    tables = {
+        "name": "old",
+        "mode": mode,
+        "data": {
+            "kind": "chats",
+            "pattern": str(data),
+            "sha256": found.sha256,
+            "turns": encode(turns),
+        },
+        "model": model_table(spec, has_weights=True),
+        "training": {
+            "batch": 8 if stages else 4,
+            "steps": 120,
+            "evaluate_every": 6,
+            "evaluation_samples": 16,
+        },
+        "optimizer": {"lr": 9.1e-5, "weight_decay": 0.01, **schedule_keys(12)},
+        mode: table,
+    }
+    return Draft(tables).text()
 
 
 @offline()

@@ -1,0 +1,65 @@
+"""The result of `byte_model`, `fine_tuning` or `pretraining`, and the tables that they share."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from murmura.node.create.draft import Commented, Table
+from murmura.protocols.run import HuggingFaceSpec
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Work:
+    """A run's length, and its division into steps."""
+
+    tokens: int
+    seconds: float
+    """On this machine alone."""
+    batch: int
+    steps: int
+    evaluate_every: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Design:
+    """What is trained, for how long, and with which optimizer."""
+
+    model: Commented
+    trained_parameters: int
+    work: Work
+    optimizer: Table
+
+
+def schedule_keys(warmup_steps: int) -> Table:
+    return {
+        "lr_min": 0.0,
+        "schedule": Commented("wsd", "warmup, a constant rate, then linear decay"),
+        "warmup_steps": min(100, warmup_steps),
+    }
+
+
+def model_table(model: HuggingFaceSpec, *, has_weights: bool) -> Commented:
+    """Return `[model]` for a Hugging Face model."""
+    embeddings = "share weights" if model.tied else "are separate"
+    table: Table = {
+        "kind": model.kind,
+        "folder": Commented(model.folder, "local path; does not affect the run ID"),
+        "sha256": Commented(model.sha256, "hash of the config, tokenizer and weights"),
+        "files": Commented(model.files, "format version of the hash; not a count"),
+        "parameters": model.parameters,
+        "layers": model.layers,
+        "width": model.width,
+        "vocabulary": model.vocabulary,
+        "tied": Commented(model.tied, f"input and output embeddings {embeddings}"),
+        "context": Commented(model.context, "longest sequence in tokens"),
+    }
+    if lora := model.lora:
+        table["base_bits"] = Commented(
+            model.base_bits, "bits per frozen weight; 8 and 4 save memory and lose some accuracy"
+        )
+        table["lora"] = Commented(
+            {"rank": lora.rank, "alpha": lora.alpha, "targets": lora.targets},
+            "the base model is frozen; only low-rank adapters are trained",
+        )
+    origin = "fine-tuned from pretrained weights" if has_weights else "trained from scratch"
+    return Commented(table, f"{model.parameters / 1e6:,.1f} million parameters; {origin}")

@@ -1,0 +1,84 @@
+"""Choose the values of a run file. This is a pure function of the choices and the findings."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from murmura.node.create import byte_model, fine_tuning, pretraining
+from murmura.node.create.choices import Choices
+from murmura.node.create.design import Design, Work
+from murmura.node.create.draft import Commented, Draft, Table
+from murmura.node.create.findings import Dataset, Findings
+from murmura.node.create.mode_tables import MODE_TABLES
+from murmura.protocols.shown import duration
+
+_EVALUATED_MIN: Final = 16
+
+
+def draft_run(choices: Choices, found: Findings) -> Draft:
+    """Raises ConfigError if there is too little data."""
+    design = _design(choices, found)
+    mode = MODE_TABLES[choices.run_mode]
+    return Draft(
+        {
+            "name": choices.name,
+            "mode": Commented(choices.run_mode, mode.description),
+            "data": found.data.table,
+            "model": design.model,
+            "training": {
+                **_length_keys(choices, found.data, design.work),
+                **_evaluation_keys(choices, found.data, design.work),
+            },
+            "optimizer": design.optimizer | _state_keys(choices),
+            choices.run_mode: mode.table(choices, found, design),
+        }
+    )
+
+
+def _design(choices: Choices, found: Findings) -> Design:
+    if found.model is None:
+        return byte_model.design(choices, found)
+    is_shared_text = found.data.is_plain_text and not choices.own_data
+    if is_shared_text and not found.has_weights and choices.teach != "facts":
+        return pretraining.design(choices, found, found.model)
+    return fine_tuning.design(choices, found, found.model)
+
+
+def _length_keys(choices: Choices, data: Dataset, work: Work) -> Table:
+    if choices.own_data:  # it differs in size, so each member counts steps
+        return {"batch": work.batch, "steps": work.steps}
+    unit, count = choices.length.stated(work.tokens, per_pass=data.tokens)
+    takes = f"about {duration(work.seconds)} on this machine; see `murmura plan` for more nodes"
+    return {
+        "batch": Commented(work.batch, "sequences per step, shared by all nodes"),
+        unit: Commented(count, takes),
+    }
+
+
+def _evaluation_keys(choices: Choices, data: Dataset, work: Work) -> Table:
+    """An evaluation costs about a tenth of the training between two."""
+    every = work.evaluate_every
+    if data.teach == "facts":
+        why = "they are memorized, so there is no validation loss; `murmura eval` checks them"
+        return {
+            "teach": Commented("facts", why),
+            "evaluate_every": Commented(every, "steps between the samples in `murmura status`"),
+        }
+    samples = max(_EVALUATED_MIN, every * work.batch // 4)
+    if choices.own_data:
+        total = "each member's"
+    elif data.validation_sequences:
+        samples = min(data.validation_sequences, samples)
+        total = f"{data.validation_sequences:,}"
+    else:
+        return {"evaluate_every": Commented(0, "there is no validation data")}
+    return {
+        "evaluate_every": Commented(every, "steps between evaluations of the validation loss"),
+        "evaluation_samples": Commented(samples, f"of {total} validation sequences"),
+    }
+
+
+def _state_keys(choices: Choices) -> Table:
+    if choices.optimizer_bits != 8:
+        return {}
+    return {"state_bits": Commented(8, "saves 6 bytes of memory per parameter")}

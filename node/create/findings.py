@@ -1,0 +1,41 @@
+"""What `murmura new` has found out about the data, the model and the machine."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from murmura.node.create.draft import Table
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.protocols.run.training import Goal
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Dataset:
+    """The result of a survey, whatever the data kind."""
+
+    table: Table
+    """The run's `[data]`."""
+    context: int
+    sequences: int
+    tokens: int
+    """In one pass over the training data, like `sequences`."""
+    validation_sequences: int
+    teach: Goal = "skill"
+    is_plain_text: bool = True
+    answer_ends: tuple[int, ...] = ()
+    """The special tokens that end an answer."""
+
+    @property
+    def sequence_tokens(self) -> float:
+        return self.tokens / self.sequences
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Findings:
+    """With the user's choices, these determine a draft."""
+
+    data: Dataset
+    cores: int
+    model: HuggingFaceSpec | None = None
+    """None stands for the built-in model."""
+    has_weights: bool = False

@@ -1,0 +1,140 @@
+"""The table that `murmura new` writes for each mode."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from murmura.node.create.choices import Choices
+from murmura.node.create.design import Design, Work
+from murmura.node.create.draft import Commented, Suggested, Table, two_digits
+from murmura.node.create.findings import Findings
+
+_SMALL_MODEL: Final = 500_000
+_USUAL_MEMBERS: Final = 3
+_MOMENTUM: Final = 0.8
+"""For a large group that trains from scratch. Measured only with three members."""
+_TUNING_RATE_MAX: Final = 1.5
+"""Averaging shrinks N unrelated updates by sqrt(N), which a fine-tuning run's outer learning rate
+compensates for. At 2, the updates that all members share would oscillate.
+"""
+_ROUNDS: Final = 120
+_LOCAL_STEPS_MIN: Final = 4
+_LOCAL_STEPS_MAX: Final = 30
+"""Models drift apart faster on different data, so short runs average often."""
+
+
+@dataclass(frozen=True, slots=True)
+class ModeTable:
+    table: Callable[[Choices, Findings, Design], Table]
+    description: str
+
+
+def _collective(choices: Choices, found: Findings, design: Design) -> Table:
+    if choices.own_data:
+        rounds = _fixed_rounds(choices.members, design.work, pretrained=found.has_weights)
+    else:
+        rounds = _adaptive_rounds(choices.members, pretrained=found.has_weights)
+    return rounds | _averaging_keys(design.trained_parameters)
+
+
+def _adaptive_rounds(members: int, *, pretrained: bool) -> Table:
+    recipe = "fine-tuning" if pretrained else "pretraining"
+    return {
+        "peers_to_start": Commented(members or None, "training waits for them"),
+        "recipe": Commented(
+            recipe, "local batches, round length and outer rates adapt to the nodes"
+        ),
+        "spot_checks": Commented(
+            True, "a much faster node gets its full share once its work is verified"
+        ),
+    }
+
+
+def _fixed_rounds(members: int, work: Work, *, pretrained: bool) -> Table:
+    expected = members or _USUAL_MEMBERS
+    local_steps = _local_steps(work)
+    step_s = work.seconds / work.steps
+    wait_s = min(600, max(20, round(4 * local_steps * step_s)))
+    return {
+        "peers_to_start": max(1, members),
+        "local_steps": Commented(local_steps, "steps between averaging rounds"),
+        "outer_rate": min(_TUNING_RATE_MAX, round(math.sqrt(expected), 2)) if pretrained else 1.0,
+        "outer_momentum": 0.0 if pretrained else round(_MOMENTUM * (1 - 1 / expected), 2),
+        "early_share": Commented(
+            1.0, "slow members finish their steps: nobody else has their data"
+        ),
+        "gather_floor_s": Commented(wait_s, "how long a round waits for them"),
+        "gather_ceiling_s": 3 * wait_s,
+    }
+
+
+def _local_steps(work: Work) -> int:
+    return min(_LOCAL_STEPS_MAX, max(_LOCAL_STEPS_MIN, work.steps // _ROUNDS))
+
+
+def _averaging_keys(parameters: int) -> Table:
+    """A small model's rounds are limited by latency, so it gets the faster and finer codec."""
+    name, bits = ("int8", 8) if parameters < _SMALL_MODEL else ("e3m0", 4)
+    megabytes = parameters * bits / 8e6
+    return {
+        "codec": Commented(name, f"{bits}-bit quantization: {megabytes:,.1f} MB per update"),
+        "aggregate": Commented("clip", "limits how far a faulty peer can move the average"),
+    }
+
+
+def _gossip(choices: Choices, found: Findings, design: Design) -> Table:
+    neighbours = max(0, choices.members - 1)
+    step_s = two_digits(min(3600.0, design.work.seconds / design.work.steps))
+    return {
+        "neighbours_to_start": neighbours,
+        "degree": max(8, neighbours),
+        "batches": Commented(_local_steps(design.work), "steps between exchanges"),
+        "batch_every_s": Commented(step_s, "keeps members with little data from finishing early"),
+        "own_share": round(1 / max(2, choices.members or _USUAL_MEMBERS), 2),
+        "independent_averages": 0,
+        "correct": Commented(False, "all members start from the same weights"),
+        "variance_factor": Commented(0, "honest models differ when their data does"),
+    }
+
+
+def _pipeline(choices: Choices, found: Findings, design: Design) -> Table:
+    replicas = choices.members // choices.stages
+    return {
+        "stages": Commented(
+            choices.stages, "minimum number of nodes; more nodes increase throughput"
+        ),
+        "layers": None,  # fitting sets these two
+        "weights_sha256": None,
+        "replicas_to_start": Commented(replicas, "of each stage") if replicas > 1 else None,
+        "microbatches": Commented(design.work.batch, "microbatches per step"),
+        "direct": Commented(
+            True, "stages exchange activations directly instead of through one node"
+        ),
+        "rebalance_s": Commented(300, "how often nodes may move to the slowest stage, in seconds"),
+        "activations": Suggested(
+            "int8", 'reduces activation traffic to a quarter; "bfloat16" halves it'
+        ),
+    }
+
+
+def _routed(choices: Choices, found: Findings, design: Design) -> Table:
+    return {"experts_max": Commented(64, "the most that a node stores")}
+
+
+MODE_TABLES: Final = {
+    "collective": ModeTable(
+        _collective,
+        "each node trains a full copy of the model and periodically averages with its peers",
+    ),
+    "gossip": ModeTable(
+        _gossip, "each node trains a full copy of the model and averages with its neighbours"
+    ),
+    "pipeline": ModeTable(_pipeline, "the model is split into stages, and each node hosts one"),
+    "routed": ModeTable(
+        _routed, "each node trains an adapter on its own data, and a router picks one per prompt"
+    ),
+}
+"""The modes that have `Feature.NEW`."""

@@ -1,0 +1,18 @@
+"""Made-up findings, for drafts of any size without files."""
+
+from murmura.node.create.findings import Dataset, Findings
+
+
+def findings(model=None, *, tokens=10**6, context=128, cores=2, has_weights=True, pattern="/text"):
+    sequences = tokens // context
+    table = {
+        "kind": "examples",
+        "pattern": pattern,
+        "sha256": "0" * 64,
+        "training_sequences": sequences,
+        "training_tokens": tokens,
+    }
+    data = Dataset(
+        table=table, context=context, sequences=sequences, tokens=tokens, validation_sequences=16
+    )
+    return Findings(data=data, cores=cores, model=model, has_weights=bool(model) and has_weights)

@@ -1,0 +1,67 @@
+"""Options that contradict each other, or that the mode lacks a feature for, are usage errors."""
+
+from dataclasses import fields, replace
+
+import pytest
+
+from murmura.node.cli.commands.new import command
+from murmura.node.cli.entry import run as cli
+from murmura.node.create.choices import Choices
+from murmura.node.create.conflicts import refuse_conflicts
+from murmura.node.create.mode_tables import MODE_TABLES
+from murmura.protocols.run.tables import TABLES
+from murmura.protocols.run.traits import Feature, modes_with, traits_of
+
+
+def refusal(flags, capsys):
+    assert cli(["new", "./data", *flags.split()]) == 2
+    return capsys.readouterr().err
+
+
+def test_the_options_are_the_fields_of_choices():
+    options = {option.name for option in command.params} - {"text"}
+    assert options == {field.name for field in fields(Choices)}
+
+
+def test_there_is_a_table_for_each_mode_that_declares_one():
+    assert set(MODE_TABLES) == set(modes_with(Feature.NEW))
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ("--experts", "--experts requires --model"),
+        ("--model ./m --experts --mode gossip", "excludes --mode"),
+        ("--mode gossip", "--mode requires --own-data"),
+        ("--fedprox 0", "--fedprox requires --own-data"),
+        ("--lora 4", "--lora require --model"),
+        ("--memory 8GB,8GB", "--memory and --optimizer-bits require --model"),
+        ("--model ./m --base-bits 8", "requires --lora"),
+        ("--model ./m --memory 8GB,8GB --stages 3", "one for each of the --stages"),
+        ("--model ./m --memory 8GB,8GB --members 3", "a multiple of --stages"),
+        ("--own-data --validation 0", "needs validation data"),
+    ],
+)
+def test_a_conflict_is_named(flags, message, capsys):
+    assert message in refusal(flags, capsys)
+
+
+@pytest.mark.parametrize(
+    ("flags", "mode", "feature"),
+    [
+        ("--stages 2 --own-data", "pipeline", Feature.OWN_DATA),
+        ("--stages 2 --upload 5Mbit", "pipeline", Feature.UPLOAD),
+        ("--own-data --mode gossip --stages 2", "gossip", Feature.SPLIT_MODEL),
+        ("--experts --memory 8GB,8GB", "routed", Feature.SPLIT_MODEL),
+        ("--experts --shards", "routed", Feature.SHARDS),
+        ("--experts --members 2", "routed", Feature.SHARED_MODEL),
+        ("--experts --fedprox 0.1", "routed", Feature.SHARED_MODEL),
+    ],
+)
+def test_a_missing_feature_is_refused_with_the_declared_reason(flags, mode, feature, capsys):
+    assert traits_of(mode).lacks[feature] in refusal(f"--model ./m {flags}", capsys)
+
+
+def test_a_mode_that_gains_a_feature_accepts_its_option(monkeypatch):
+    monkeypatch.setattr(TABLES["pipeline"], "TRAITS", replace(traits_of("pipeline"), lacks={}))
+    refuse_conflicts(Choices(model="m", stages=2, upload=1e6))
