@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal, TypeAlias
 
+from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.contributions.ledger import Stepping
 from murmura.protocols.earlier_names import formerly
 from murmura.protocols.ids import PeerID
@@ -144,10 +145,11 @@ class Metric:
 
 MERGED: Final = {"merged": "in a LoRA run: write the whole model with the adapters merged into it"}
 """The `murmura export` option of modes that train LoRA adapters."""
+FORMAT_OPTIONS: Final = {**MERGED, "dtype": "the data type of the exported weights"}
+"""The options that say how a model is written, rather than which."""
 EXPORT_OPTIONS: Final = {
-    **MERGED,
+    **FORMAT_OPTIONS,
     "best": "write the model with the lowest validation loss",
-    "dtype": "the data type of the exported weights",
 }
 """The options of `murmura export` in modes that fine-tune and retain their best model."""
 EXPORT_DTYPES: Final = ("float32", "bfloat16", "float16")
@@ -237,8 +239,18 @@ class ModeInfo:
     """The keys that the run's other settings leave without effect."""
     last_members: Callable[[Path], frozenset[PeerID]] = lambda folder: frozenset()
     """Reads from the run directory who the members were when this node last left the run."""
+    authors: Callable[[Path], Mapping[PeerID, bool]] = lambda folder: {}
+    """Reads from the run directory who has published work, and whether each still does."""
+    access_effects: Callable[[Path, Access, Access], Iterator[str]] = lambda folder, old, new: iter(
+        ()
+    )
+    """Describes what a change of bans or the allowlist does to the work in the run directory."""
     waits_for: Callable[[Mapping[str, Any]], str] = lambda section: ""
     """Describes from the status section what a draining node awaits from other peers; empty if nothing."""
+    result: str = ""
+    """Hook: (ResultContext) -> Result, both in swarm.export.result. Empty means one model, which
+    `Mode.export` writes, or which the hooks below assemble from checkpoints.
+    """
     name_in_model: str = ""
     """Hook: (part, name) -> the parameter's name in the full model. Empty keeps names unchanged."""
     build_exported: str = ""

@@ -12,11 +12,14 @@ import torch
 
 from benchmarks.own_data.daemons import FLAGS, finish, murmura
 from murmura.node.control.local import LocalNode
+from murmura.node.host.config import load
 from murmura.node.host.identity import Identity
-from murmura.node.stored.experts import StoredExperts
+from murmura.node.results.opening import open_result
 from murmura.protocols.routed.card import Card
 from murmura.swarm.expert_library.expert import Key
+from murmura.swarm.routed.result import RoutedResult
 from murmura.swarm.routed.store import ExpertStore
+from murmura.swarm.routed.stored import StoredExperts
 
 BAD: Final = "bad"
 _BAD_DEVIATION: Final = 0.1
@@ -104,9 +107,9 @@ def train_together(folder: Path, datasets: Mapping[str, Path], model: str, *opti
 
 
 def _experts_of(node: LocalNode) -> StoredExperts:
-    stored = StoredExperts.of(node.paths)
-    assert stored is not None
-    return stored
+    result = open_result(load({"state_dir": str(node.paths.state_dir)}), print)
+    assert isinstance(result, RoutedResult)
+    return result.stored
 
 
 def _wait_for(node: LocalNode, key: str, count: int) -> None:

@@ -20,7 +20,7 @@ from benchmarks.generate.daemons import CLIENT, STAGES, WAIT_S, figure, finished
 from benchmarks.llama_cpp import gguf_perplexity_ratio
 from benchmarks.real_models.models import model_folder
 from murmura.node.control.local import LocalNode
-from murmura.node.serving.stages import open_stages
+from murmura.node.results.stages import open_stages
 from murmura.swarm.huggingface.language_model import language_model
 from murmura.swarm.inference.model import LanguageModel
 from tests.processes.links import open_links

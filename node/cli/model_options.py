@@ -7,12 +7,18 @@ from typing import TYPE_CHECKING
 
 import click
 
-from murmura.node.cli.options import ChosenNode, F, FiniteRange, node_options, print_warnings
+from murmura.node.cli.options import (
+    ChosenNode,
+    F,
+    FiniteRange,
+    node_options,
+    print_note,
+)
 from murmura.protocols.shown import shown
 
 if TYPE_CHECKING:
     from murmura.node.host.config import Effective
-    from murmura.node.serving.source import Source
+    from murmura.swarm.inference.source import Source
 
 temperature_option = click.option(
     "--temperature",
@@ -85,16 +91,11 @@ def load_source(
     """Open the model and describe it on stderr. Raises NodeError."""
     settings = load_settings(node, device=device, threads=threads)
     from murmura.node.serving.source import open_source
-    from murmura.node.stored.export import export_current
-
-    def snapshot(path: Path) -> None:
-        print_warnings(export_current(path, settings.paths, {}))
 
     source = open_source(
         model and model.expanduser(),
-        settings.paths,
-        snapshot,
-        device=settings.config.device,
+        settings,
+        print_note,
         trust_template=trust_chat_template,
         expert=expert,
     )

@@ -153,7 +153,12 @@ def print_json(data: Any) -> None:
 def print_warnings(facts: dict[str, Any]) -> None:
     """Remove the warnings from an export's facts, and print them on standard error."""
     for warning in facts.pop("warnings", ()):
-        click.echo(complete_hints(shown(warning)), err=True)
+        print_note(warning)
+
+
+def print_note(line: str) -> None:
+    """Print a line on standard error, with the commands in it completed for this node."""
+    click.echo(complete_hints(shown(line)), err=True)
 
 
 class MemorySizes(click.ParamType[tuple[int, ...]]):

@@ -7,7 +7,7 @@ import math
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -17,16 +17,14 @@ from murmura.node.evaluation import models
 from murmura.node.evaluation.rows import Rows, file_rows, run_rows
 from murmura.node.evaluation.scoring import Results, Selection, measure, measure_routed, select
 from murmura.node.host.paths import Paths
+from murmura.node.results.exported import Export, open_export
 from murmura.node.run.last_run import last_data_of
-from murmura.node.run.model import open_model
-from murmura.node.serving.source import is_from_run, library_at
+from murmura.node.serving.source import is_from_run
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import LocalFiles
 from murmura.swarm.answers.matching import final_part
 from murmura.swarm.answers.questions import Question
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.expert_library.expert import BASE
-from murmura.swarm.expert_library.library import Library
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.huggingface.text_model import TokenTextModel
 from murmura.swarm.learner.preview import last_question
@@ -58,56 +56,65 @@ class Display:
 
 
 def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> dict[str, Any]:
-    """Return what `murmura eval --json` prints. Raises NodeError, DataError, DeviceError, OSError."""
-    device = find_device(request.device)
-    if library := library_at(export, paths, request.device, request.expert):
-        export /= BASE.name
-    model = library.model if library else open_model(export)
-    run = models.run_of(export, paths)
-    if isinstance(model, TokenTextModel):
-        trusted = request.trust_template or not is_from_run(export, paths)
-        model = models.with_chat_format(model, trusted=trusted)
+    """Return what `murmura eval --json` prints. Raises what `explained_errors` takes."""
+    tuned = _open(export, paths, request)
+    model = tuned.model
+    run = models.run_of(tuned.path, paths)
     rows = _rows(model, run, paths, request.files, display.say)
-    chosen = {
-        name: selection
-        for name, split in rows.splits.items()
-        if (
-            selection := select(
-                rows, split, model, limit=request.limit, tokens_max=request.tokens_max
-            )
-        )
-    }
-    if not chosen:
-        raise ConfigError("the data has neither text nor an answer to compare")
+    chosen = _choose(rows, model, request)
 
-    def results(label: str, model: models.Model, library: Library | None) -> dict[str, Results]:
-        model.module.to(device)
+    def results(label: str, scored: Export) -> dict[str, Results]:
+        library = scored.library
+        score = partial(measure_routed, library) if library else partial(measure, scored.model)
         with display.progress(label, sum(map(len, chosen.values()))) as advance:
-            score = partial(measure_routed, library) if library else partial(measure, model)
             return {name: score(part, request.batch, advance) for name, part in chosen.items()}
 
-    base = models.base_of(export, model, run) if request.before else None
-    label = "evaluating after tuning" if base else "evaluating"
-    before = None
-    after = results(label, model, library)
+    base = models.base_of(tuned.path, model, run) if request.before else None
+    after = results("evaluating after tuning" if base else "evaluating", tuned)
     questions = {
         q.start: _question_text(model, q) for part in chosen.values() for q in part.questions
     }
-    about: dict[str, Any] = {"run": model.run or None, "step": model.step if model.run else None}
-    if library:
-        routed = Counter(name for part in after.values() for name in part.experts)
-        about |= {"step": None, "experts": dict(routed.most_common())}
+    about = _about(tuned, after)
     unit = "token" if isinstance(model, TokenTextModel) else "byte"
+    before = None
     if base is not None:
         stops = tuple(model.language_model().stops)
-        del model, library  # so that one model at a time is in memory
+        del model, tuned  # so that one model at a time is in memory
         gc.collect()
-        before = results("evaluating before tuning", models.open_base(base, stops), None)
+        untuned = models.open_base(base, stops)
+        untuned.module.to(find_device(request.device))
+        before = results("evaluating before tuning", Export(untuned, base))
     elif request.before and model.run and isinstance(model, TokenTextModel):
         display.say(
             "This node has no model from before tuning; `murmura eval MODEL DATA` scores any"
         )
     return about | _report(rows, chosen, questions, after, before) | {"loss_unit": unit}
+
+
+def _open(path: Path, paths: Paths, request: Request) -> Export:
+    export = open_export(path, request.device, request.expert)
+    if not isinstance(export.model, TokenTextModel):
+        return export
+    trusted = request.trust_template or not is_from_run(path, paths)
+    return replace(export, model=models.with_chat_format(export.model, trusted=trusted))
+
+
+def _choose(rows: Rows, model: models.Model, request: Request) -> dict[str, Selection]:
+    selections = {
+        name: select(rows, split, model, limit=request.limit, tokens_max=request.tokens_max)
+        for name, split in rows.splits.items()
+    }
+    if not any(selections.values()):
+        raise ConfigError("the data has neither text nor an answer to compare")
+    return {name: selection for name, selection in selections.items() if selection}
+
+
+def _about(export: Export, results: Mapping[str, Results]) -> dict[str, Any]:
+    run = export.model.run or None
+    if export.library is None:
+        return {"run": run, "step": export.model.step if run else None}
+    routed = Counter(name for part in results.values() for name in part.experts)
+    return {"run": run, "step": None, "experts": dict(routed.most_common())}
 
 
 def _rows(

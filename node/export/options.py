@@ -9,6 +9,7 @@ from murmura.node.errors import NodeError
 from murmura.node.modes import info_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation
+from murmura.swarm.export.result import option_refusal
 
 NEWEST_IS_BEST: Final = (
     "this run teaches facts and has no validation loss, so --best takes its newest model"
@@ -18,11 +19,8 @@ NEWEST_IS_BEST: Final = (
 def check_options(mode: str, options: Iterable[str]) -> None:
     """Raise NodeError if the mode does not support one of the options."""
     for option in options:
-        if option not in info_of(mode).options:
-            raise NodeError(
-                f"--{option} is not supported in {mode} runs",
-                "`murmura export PATH` writes the newest model",
-            )
+        if refusal := option_refusal(info_of(mode), option):
+            raise NodeError(refusal, "`murmura export PATH` writes the newest model")
 
 
 def no_best_model() -> NodeError:

@@ -1,54 +1,27 @@
-"""Chooses the model that `murmura export` writes. All functions raise NodeError.
+"""Chooses the checkpoints that an export is written from. All functions raise NodeError.
 
 They return the facts of `write_export`, and `warnings` for the user.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
-from murmura.node.control.client import open_control
-from murmura.node.errors import NodeError, NotRunningError
+from murmura.node.errors import NodeError
 from murmura.node.export.options import NEWEST_IS_BEST, best_model_advice, check_options
 from murmura.node.history.contributions import read_ledger
 from murmura.node.history.model_card import write_credits
 from murmura.node.host.paths import Paths
 from murmura.node.run.last_run import last_run_of
-from murmura.node.stored.experts import StoredExperts
 from murmura.node.stored.runs import StoredRun, amendments_of, stored_runs
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.judging import remedy
 from murmura.protocols.validation import ValidationHistory
 from murmura.swarm.answers.stored import stored_answers
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
-
-_SILENCE_S: Final = 60.0
-
-
-def export_current(
-    path: Path, paths: Paths, options: Mapping[str, Any], also: Sequence[Path] = ()
-) -> dict[str, Any]:
-    """Ask the running node, or read a stopped one's checkpoints."""
-    if (experts := StoredExperts.of(paths)) is not None:
-        from murmura.node.stored.library import Selection, export_experts  # loads torch
-
-        return export_experts(path, experts, Selection(), ExportOptions.of(options))
-    try:
-        with open_control(paths) as client:
-            request = {"path": str(path.absolute()), **options}
-            return dict(client.call_patiently("export", silence_s=_SILENCE_S, **request))
-    except NotRunningError:
-        if options.keys() & {"checkpoint", "consensus"}:  # both need peers
-            raise
-        form = ExportOptions.of(options)
-        best = "best" in options
-        if (facts := export_last_run(path, paths, form, best=best, also=also)) is None:
-            raise
-        facts["warnings"].append("no node is running; exported from the stored checkpoints")
-        return {"schema_version": 1, **facts}
 
 
 def export_last_run(

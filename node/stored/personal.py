@@ -58,7 +58,7 @@ def export_personal(
     warnings += write_credits(path, run, model.step, read_ledger(folder).entries)
     if not personal.best.step:
         warnings.append("adapting did not lower your validation loss, so this is the shared model")
-    return {"schema_version": 1, **facts, "warnings": warnings}
+    return facts | {"warnings": warnings}
 
 
 def _last_run(paths: Paths) -> tuple[RunSpec, Path]:

@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from murmura.node.host.paths import KEPT_RUN
+from murmura.node.host.paths import KEPT_RUN, Paths
 from murmura.node.run.disk import stored_spec
 from murmura.node.run.file_places import with_model_folder
+from murmura.node.run.last_run import last_run_of
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import ValidationHistory
@@ -61,6 +62,12 @@ def stored_runs(state_dir: Path, also: Sequence[Path] = ()) -> Iterator[StoredRu
             history,
             abandoned_checkpoints(folder, run_id),
         )
+
+
+def last_spec(paths: Paths) -> RunSpec | None:
+    """Return the node's last run, without its amendments."""
+    run_id = last_run_of(paths)
+    return None if run_id is None else stored_spec(paths.run_dir(run_id), run_id)
 
 
 def _spec(folder: Path, run_id: RunID) -> RunSpec | None:

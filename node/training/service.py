@@ -44,6 +44,7 @@ from murmura.protocols.run import (
     RunSpec,
 )
 from murmura.protocols.run.judging import loss_limits, result_problem
+from murmura.protocols.run.traits import Feature
 from murmura.protocols.validation import best_model_warnings
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.progress import Activity
@@ -347,6 +348,8 @@ class TrainingService:
                     " copy, or use `murmura export --merged`"
                 )
             facts = await self._mode.export(path, options)
+            if not run.traits.has(Feature.SHARED_MODEL):
+                return facts  # this node's progress and score describe only its own work
             is_scored = not (best or options.get("consensus") or merge_of(options) == "original")
             warnings += await trio.to_thread.run_sync(
                 write_credits,

@@ -28,7 +28,6 @@ class RoutedSpec:
             Feature.IMAGES: "experts are chosen by the text of a prompt",
             Feature.START: "merging needs experts that start from the same adapters",
             Feature.VERIFICATION: "other members cannot recompute an update without the data",
-            Feature.BEST_MODEL: "each expert is already published at its best step",
             Feature.REWIND: "its peers count their own steps",
         },
         host_vectors=2.0,  # its own expert's file, and one that is being checked

@@ -22,6 +22,7 @@ from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface.language_model import CachedSession
 from murmura.swarm.huggingface.text_model import TokenTextModel
 from murmura.swarm.inference.model import LanguageModel, RequestError
+from murmura.swarm.inference.source import Source
 from murmura.swarm.learner.preview import last_question
 
 _QUESTIONS_MAX: Final = 4
@@ -89,6 +90,11 @@ class Library:
     def language_model(self) -> LanguageModel:
         """Return the model in the form that `Completion` takes."""
         return replace(self.model.language_model(), open_session=self.open_session, experts=self)
+
+    def source(self) -> Source:
+        model = self.model
+        description = f"routes among {', '.join(self.names())}"
+        return Source(self.language_model(), model.run, description, model.folder, model.adapters)
 
     def open_session(self, questions: Sequence[str] = (), name: str = "") -> _Session:
         """Open a session of the named expert, or else of the one that suits its first tokens."""

@@ -16,7 +16,7 @@ from murmura.swarm.mode_info import EXPORT_DTYPES, ExportOptions, Merge
 from murmura.swarm.model_files.folder import is_gguf
 from murmura.swarm.state.start import PARAMETERS_SUFFIX
 
-__all__ = ["describe", "save_model", "write_export"]
+__all__ = ["describe", "export_facts", "save_model", "write_export"]
 
 _OPTIONAL_FACTS: Final = (
     "validation_loss",
@@ -25,8 +25,10 @@ _OPTIONAL_FACTS: Final = (
     "trunks",
     "expert_steps_min",
     "expert_steps_max",
+    "experts",
+    "expert",
 )
-"""Keys of `StoredModel.about`. They are None where they do not apply."""
+"""Facts of some exports. They are None where they do not apply."""
 
 
 def write_export(
@@ -35,6 +37,11 @@ def write_export(
     """Write a model, and return the facts that `murmura export` prints. Raises DataError, OSError."""
     about = describe(run, model.step) | dict(model.about)
     size = save_model(path, run, model.parameters, about, merge=options.merge, dtype=options.dtype)
+    return export_facts(path, about, size)
+
+
+def export_facts(path: Path, about: Mapping[str, Any], size: int) -> dict[str, Any]:
+    """Complete the facts of `describe` and of a mode, so that all exports have the same keys."""
     absent = {key: None for key in _OPTIONAL_FACTS if key not in about}
     return {"path": str(path), **about, **absent, "bytes": size}
 

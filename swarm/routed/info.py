@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from murmura.protocols.run import RunSpec
-from murmura.swarm.mode_info import Metric, ModeInfo, NodeOptions
+from murmura.swarm.mode_info import FORMAT_OPTIONS, Metric, ModeInfo, NodeOptions
+from murmura.swarm.routed.stored import authors, removed_experts
 from murmura.swarm.whole_model.forecast import forecast
 from murmura.swarm.whole_model.info import DEVICE_METRICS, check_data
 
@@ -35,4 +36,12 @@ INFO: Final = ModeInfo(
     check_node_options=_check_node_options,
     check_data=check_data,
     forecast=forecast,
+    result="murmura.swarm.routed.result:RoutedResult",
+    authors=authors,
+    access_effects=removed_experts,
+    options={
+        **FORMAT_OPTIONS,
+        "expert": "write only this expert",
+        "merge-to": "merge the experts with the nearest keys until this many are left",
+    },
 )

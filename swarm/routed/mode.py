@@ -18,9 +18,11 @@ from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.mode import ExportRefusedError, NotReadyError, Progress, RunContext
 from murmura.swarm.resources import Resources
+from murmura.swarm.routed.exporting import export_experts
 from murmura.swarm.routed.holding import Holding
 from murmura.swarm.routed.info import MODE
 from murmura.swarm.routed.payload import PayloadFormat
+from murmura.swarm.routed.stored import StoredExperts
 from murmura.swarm.routed.training import DivergedError, Trained, Training
 from murmura.swarm.state.part import Part
 from murmura.swarm.whole_model.local_training import LocalTraining
@@ -48,6 +50,7 @@ class RoutedMode:
         self._training = Training(context, self._local)
         self._training_ended = trio.Event()
         self._holding = Holding(context)
+        self._form: PayloadFormat | None = None
         self._trained: Trained | None = None
         self._disk_error = ""
         """Why the trained expert is only in memory."""
@@ -64,7 +67,7 @@ class RoutedMode:
         self._local.problem = ""
         self._diverged = False
         try:
-            form = await resources.compute.run_own(PayloadFormat, context.run)
+            form = self._form = await resources.compute.run_own(PayloadFormat, context.run)
         except DataError as error:
             self._local.stop(str(error))
         async with trio.open_nursery() as nursery:
@@ -203,4 +206,12 @@ class RoutedMode:
         return self._training.parts()
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
-        raise ExportRefusedError("`murmura export PATH` reads experts from the state directory")
+        """Write the experts that this node holds."""
+        context = self._context
+        if (replication := self._holding.replication) is None:
+            raise ExportRefusedError("this node has not loaded the run's experts yet")
+        authors = {card.author for card in replication.catalog.listing.cards}
+        stored = StoredExperts(context.run, context.folder, authors.intersection, self._form)
+        return await trio.to_thread.run_sync(
+            lambda: export_experts(path, stored, options, device=context.options.device)
+        )

@@ -127,4 +127,4 @@ def test_the_best_model_of_a_diverged_run_is_the_untrained_one(tmp_path, capsys,
 def test_a_moe_run_has_no_best_model(tmp_path, capsys):
     finish(tmp_path, "moe")
     assert export(tmp_path, "--best") == 1
-    assert "--best is not supported in moe runs" in capsys.readouterr().err
+    assert "--best is not supported in moe runs: hosts keep no" in capsys.readouterr().err

@@ -39,7 +39,7 @@ TABLES = {
 }
 EXPORT_KEYS = {
     *("path", "model", "run", "run_id", "step", "bytes", "validation_loss", "models"),
-    *("moe", "trunks", "expert_steps_min", "expert_steps_max"),
+    *("moe", "trunks", "expert_steps_min", "expert_steps_max", "experts", "expert"),
 }
 """The same in every mode, and with or without a running node."""
 RUN = """

@@ -8,6 +8,7 @@ import torch
 from click.testing import CliRunner
 
 from murmura.node.cli.entry import murmura as cli
+from murmura.node.host.config import load
 from murmura.node.serving.source import open_source
 from tests.node.processes import Daemon, daemons, murmura
 from tests.node.serving.server import served
@@ -67,7 +68,8 @@ def test_experts_are_shared_routed_withdrawn_updated_and_removed(tmp_path_factor
 
         owner = start("shelves", str(folder / "run.toml"))
         wait_for(owner, finished=True)
-        source = open_source(None, owner.paths, None, device="cpu", trust_template=False)
+        settings = load({"state_dir": str(owner.paths.state_dir), "device": "cpu"})
+        source = open_source(None, settings, print, trust_template=False)
         with served(source.model) as client:
             alone = [ask(client, name) for name in QUESTIONS]
             assert [expert for expert, *_ in alone] == ["shelves", "base"]
@@ -142,7 +144,13 @@ def check_commands(node, folder, zoo):
         return json.loads(command(node, *arguments, "--json").stdout)
 
     library = folder / "library"
-    assert printed("export", library)["experts"] == ["shelves", "zoo"]
+    facts = printed("export", library, "--best")
+    assert facts["experts"] == ["shelves", "zoo"]
+    live = node.ask("export", path=str(folder / "live"))
+    assert live.keys() == facts.keys()
+    for name in ("experts.json", "zoo/adapter_model.safetensors"):
+        assert (folder / "live" / name).read_bytes() == (library / name).read_bytes()
+    assert node.ask("export", path=str(folder / "single"), expert="zoo").keys() == facts.keys()
     assert printed("export", folder / "one", "--merge-to", 1)["experts"] == ["shelves+zoo"]
     assert "forget" in command(node, "export", folder / "warned", "--merge-to", 1).stderr
     assert printed("export", folder / "mine", "--personal")["expert"].startswith("shelves")

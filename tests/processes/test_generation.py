@@ -7,7 +7,7 @@ import torch
 
 from benchmarks.pipeline.nodes import RUN, USUAL, join, start, step_in, write_run
 from murmura.node.errors import ControlError
-from murmura.node.serving.stages import open_stages
+from murmura.node.results.stages import open_stages
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.process

@@ -192,7 +192,9 @@ class Week:
             self._access = Access()
         else:
             near = (m.me for m in self._members if m.is_online and not link(owner.me, m.me).cut)
-            self._access = Access(allowlist=(owner.me, *near, *known_members(owner.folder)))
+            self._access = Access(
+                allowlist=(owner.me, *near, *known_members(owner.folder, "routed"))
+            )
             self._observer.note("allowlists")
             if any(map(self._access.refuses, owner.experts())):
                 self._observer.fail("silent_losses", "the allowlist omits the author of an expert")

@@ -29,10 +29,10 @@ from murmura.node.host.files import exclusive
 from murmura.node.host.hints import complete_hints
 from murmura.node.host.identity import Identity, verify_signature
 from murmura.node.host.paths import Paths
+from murmura.node.modes import info_of
 from murmura.node.run.file import read_run_file
 from murmura.node.run.file_places import with_model_folder
 from murmura.node.run.last_run import last_run_of
-from murmura.node.stored.experts import removed_experts
 from murmura.node.stored.members import known_members
 from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.amendments.amendment import CONTINUE
@@ -212,7 +212,7 @@ def _members(store: Store, daemon: Daemon | None, given: dict[str, Any]) -> froz
     connected = (PeerID.from_text(peer["peer_id"]) for peer in daemon("peers")["peers"])
     banned = {PeerID.from_text(ban["peer_id"]) for ban in daemon("bans")["bans"]}
     banned.update(chain.access.banned)
-    known = dict.fromkeys((*connected, *known_members(store.folder)))
+    known = dict.fromkeys((*connected, *known_members(store.folder, chain.run.mode)))
     members = [peer for peer in known if peer not in banned]
     room = ALLOWED_MAX - 1 - len(given.get("allow", ()))
     if len(members) > room:
@@ -245,9 +245,8 @@ def _amend(drafter: Drafter, request: Request, key: Identity) -> Chain:
         chain = drafter.chain.extended(Signed.of(amendment, key), verify_signature)
     except (SchemaError, RemoteProtocolError) as error:
         raise ConfigError(f"this amendment is not possible: {error}") from error
-    removed = list(
-        removed_experts(drafter.store.folder, old=drafter.chain.access, new=chain.access)
-    )
+    effects = info_of(chain.run.mode).access_effects
+    removed = list(effects(drafter.store.folder, drafter.chain.access, chain.access))
     drafter.store.keep(chain)
     for line in removed:
         _say(line)

@@ -20,13 +20,16 @@ from murmura.node.cli.options import (
     json_option,
     node_options,
     print_json,
+    print_note,
     print_warnings,
 )
 from murmura.node.create.hub import data_on_disk, model_on_disk
 from murmura.node.errors import ConfigError, NodeError
+from murmura.node.host.config import Effective
 from murmura.node.host.paths import Paths
+from murmura.node.results.opening import export_result, open_result
 from murmura.node.run.snapshot import snapshot_path
-from murmura.node.stored.export import export_current, export_file, export_last_run
+from murmura.node.stored.export import export_file, export_last_run
 from murmura.node.stored.runs import state_dir_of
 from murmura.protocols.run.data import LocalFiles
 from murmura.protocols.schema import SchemaError, decode
@@ -161,12 +164,12 @@ def command(
             trust_template=options["trust_chat_template"],
             expert=options["expert"],
         )
-        with _export(model, settings.paths, step=step, best=best) as export:
+        with _export(model, settings, step=step, best=best) as export:
             result = evaluate(export, settings.paths, request, Display(_say, _progress))
     if as_json:
         print_json({"schema_version": 1, **result})
         return
-    if result["run"] and "experts" not in result:
+    if result["step"] is not None:
         _say(f"{result['run']}: the weights of step {result['step']:,}")
     for line in report_lines(result):
         click.echo(line)
@@ -196,17 +199,21 @@ def _files(data: str | None, options: dict[str, Any]) -> LocalFiles | None:
 
 
 @contextmanager
-def _export(model: str | None, paths: Paths, *, step: int | None, best: bool) -> Iterator[Path]:
+def _export(
+    model: str | None, settings: Effective, *, step: int | None, best: bool
+) -> Iterator[Path]:
     """Yield MODEL as an export, which is temporary for a checkpoint or a run. Raises NodeError."""
     named = None if model is None else Path(model_on_disk(model)).expanduser()
     if named is not None and state_dir_of(named) is None:
         yield named
         return
+    paths = settings.paths
     with snapshot_path(paths) as path:
         if named is not None:
             print_warnings(export_file(path, named, paths.state_dir))
         elif step is None:
-            print_warnings(export_current(path, paths, {"best": True} if best else {}))
+            result = open_result(settings, print_note)
+            print_warnings(export_result(result, path, {"best": True} if best else {}))
         elif facts := export_last_run(path, paths, step=step):
             print_warnings(facts)
         else:

@@ -8,11 +8,11 @@ from typing import Any, Final
 import click
 
 from murmura.node.cli.heat import heat_lines
-from murmura.node.cli.model_options import load_settings
-from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json, print_note
 from murmura.node.errors import NodeError
-from murmura.node.stored.experts import StoredExperts
+from murmura.node.results.opening import open_result, result_errors
 from murmura.protocols.shown import counted, shown
+from murmura.swarm.export.result import HasExperts
 
 _COLUMNS: Final = ("expert", "host", "epoch", "rows", "steps", "staleness", "age")
 _SILENCE_S: Final = 60.0
@@ -47,8 +47,8 @@ def command(
         raise click.UsageError("pass only one of --heat, --score, --withdraw and --publish")
     if withdraw is not None:
         _set_published(node, published=not withdraw, as_json=as_json)
-    elif not heat and (stored := StoredExperts.of(node.paths())) is not None:
-        _list_routed(stored, node, score=score, as_json=as_json)
+    elif not heat and isinstance(result := open_result(node.settings(), print_note), HasExperts):
+        _list_routed(result, score=score, as_json=as_json)
     elif score:
         raise NodeError("this node's run has no routed experts", "see `murmura help experts`")
     else:
@@ -67,17 +67,9 @@ def _set_published(node: ChosenNode, *, published: bool, as_json: bool) -> None:
     )
 
 
-def _list_routed(stored: StoredExperts, node: ChosenNode, *, score: bool, as_json: bool) -> None:
-    rows: dict[str, dict[str, Any]] = {
-        name: {"author": str(card.author), "steps": card.steps}
-        for name, card in stored.cards().items()
-    }
-    if score:
-        device = load_settings(node).config.device
-        from murmura.node.stored.library import score_experts  # loads torch
-
-        found = score_experts(stored, device)
-        rows = {name: rows.get(name, {}) | scores for name, scores in found.items()}
+def _list_routed(result: HasExperts, *, score: bool, as_json: bool) -> None:
+    with result_errors(f"cannot {'score' if score else 'read'} the experts"):
+        rows = result.listing(scored=score)
     if as_json:
         print_json({"schema_version": 1, "experts": [{"name": n, **r} for n, r in rows.items()]})
     elif not rows:

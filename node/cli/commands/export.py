@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,18 +14,17 @@ from murmura.node.cli.commands.checkpoints import (
     merged_option,
     original_option,
 )
-from murmura.node.cli.model_options import load_settings
 from murmura.node.cli.options import (
     ChosenNode,
     json_option,
     node_options,
     print_json,
+    print_note,
     print_warnings,
 )
 from murmura.node.cli.render import start_table
-from murmura.node.stored.experts import StoredExperts
-from murmura.node.stored.export import export_current
-from murmura.swarm.mode_info import ExportOptions, Merge
+from murmura.node.results.opening import export_result, open_result
+from murmura.swarm.mode_info import Merge
 
 
 @click.command()
@@ -95,6 +93,9 @@ def command(
     flags = {
         "checkpoint": checkpoint,
         "consensus": consensus,
+        "personal": personal,
+        "expert": expert,
+        "merge-to": merge_to,
         "merged": merge,
         "best": best,
         "dtype": dtype,
@@ -102,25 +103,7 @@ def command(
     options = {name: value for name, value in flags.items() if value}
     if sum(map(bool, (personal, expert, merge_to))) > 1:
         raise click.UsageError("pass only one of --personal, --expert and --merge-to")
-    if (experts := StoredExperts.of(node.paths())) is not None:
-        if checkpoint or consensus:
-            raise click.UsageError("routed experts have no --checkpoint or --consensus")
-        device = load_settings(node).config.device
-        from murmura.node.stored.library import Selection, export_experts  # loads torch
-
-        chosen = Selection(expert=expert, personal=personal, merge_to=merge_to or 0, device=device)
-        answer = export_experts(path, experts, chosen, ExportOptions.of(options))
-    elif expert or merge_to:
-        raise click.UsageError("--expert and --merge-to require a run of routed experts")
-    elif personal:
-        from murmura.node.stored.personal import export_personal  # loads torch
-
-        source = {key: value for key, value in options.items() if key not in ("merged", "dtype")}
-        shared = partial(export_current, paths=node.paths(), options=source, also=folders)
-        say = partial(click.echo, err=True)
-        answer = export_personal(path, node.settings(), shared, ExportOptions.of(options), say)
-    else:
-        answer = export_current(path, node.paths(), options, folders)
+    answer = export_result(open_result(node.settings(), print_note, folders), path, options)
     print_warnings(answer)
     start = answer.pop("start", None)
     if as_json:
@@ -137,6 +120,6 @@ def command(
 
 
 def _fact(key: str, value: Any) -> str:
-    if key == "experts" and isinstance(value, list):
+    if isinstance(value, list):
         return f"{key} {' '.join(value)}"
     return f"{key} {value:.4g}" if key.endswith("loss") else f"{key} {value}"

@@ -2,11 +2,11 @@
 
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
-from types import SimpleNamespace
 
 import openai
 import trio
 
+from murmura.node.host.config import load
 from murmura.node.host.http_address import parse_address
 from murmura.node.http.openai_api import serve_api
 from murmura.node.http.server import listen
@@ -17,8 +17,8 @@ from tests.patience import PATIENCE_S
 
 def opened(folder, *, trust_template=False):
     """Return the model that `murmura serve FOLDER` has."""
-    paths = SimpleNamespace(state_dir=folder / "state")
-    return open_source(folder, paths, None, device="cpu", trust_template=trust_template).model
+    settings = load({"state_dir": str(folder / "state"), "device": "cpu"})
+    return open_source(folder, settings, print, trust_template=trust_template).model
 
 
 @contextmanager

@@ -11,13 +11,13 @@ from murmura.node.cli.commands.chat import _typed_lines
 from murmura.node.cli.entry import murmura
 from murmura.node.errors import ConfigError, NotRunningError
 from murmura.node.serving.conversation import Conversation
-from murmura.node.serving.source import Source
 from murmura.protocols.shown import shown_lines
 from murmura.swarm.data.examples.example import Message
 from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.huggingface.language_model import renderer_of, template_renderer
 from murmura.swarm.inference.model import ContextError
 from murmura.swarm.inference.sampling import Sampling
+from murmura.swarm.inference.source import Source
 from tests.node.serving.scripted import Scripted
 from tests.swarm.data.legacy.runs import turns_of
 from tests.swarm.export.gguf.exports import tuned

@@ -101,7 +101,7 @@ def test_deleted_files_and_the_experts_of_readmitted_authors_return(play):
         ann.store.path(card := ann.experts()[bob.me]).unlink()
         await trio.sleep(SETTLE_S)
         await bob.stop()
-        assert bob.me in known_members(ann.folder)
+        assert bob.me in known_members(ann.folder, "routed")
         ann.access = Access(allowlist=(ann.me,))
         await restart(ann)
         assert bob.me not in ann.experts()

@@ -6,6 +6,7 @@ import dataclasses
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from torch import Tensor
@@ -18,6 +19,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.run.spec import run_from_plain
 from murmura.protocols.staged_inference.calls import CHUNK_TOKENS
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.inference.source import Source
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.staged_inference.client import Prediction
 
@@ -36,6 +38,15 @@ class Stages:
 
     def session(self) -> StageSession:
         return StageSession(self.paths, self.vocabulary)
+
+    def source(self) -> Source:
+        run = self.run
+        return Source(
+            model_kind(run.model).language_model(self.session, run.data.chat_format),
+            run.name,
+            "through the run's stages, whose hosts can read prompts",
+            Path(run.model.folder) if run.model.directory else None,
+        )
 
 
 def open_stages(paths: Paths) -> Stages | None:

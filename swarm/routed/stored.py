@@ -1,4 +1,4 @@
-"""The experts of this node's run, for commands. They read the disk, whether the node runs or not.
+"""The experts in a run's directory, as commands and exports read them.
 
 Only what needs an expert's weights loads torch.
 """
@@ -7,20 +7,15 @@ from __future__ import annotations
 
 import functools
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from murmura.node.host.paths import Paths
-from murmura.node.run.disk import stored_spec
-from murmura.node.run.last_run import last_run_of
-from murmura.node.stored.runs import amendments_of
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import PeerID
 from murmura.protocols.routed.card import Card, by_name
 from murmura.protocols.run import RunSpec
-from murmura.swarm.routed.info import MODE
 from murmura.swarm.routed.store import ExpertStore
 
 if TYPE_CHECKING:
@@ -31,39 +26,39 @@ if TYPE_CHECKING:
 
 
 class StoredExperts:
-    """Methods raise NodeError, DataError and OSError."""
+    """Methods block, and raise DataError and OSError.
 
-    def __init__(self, run: RunSpec, folder: Path) -> None:
+    Args:
+      admitted: as in `ResultContext`.
+      form: the run's format, if the caller has already built it.
+    """
+
+    def __init__(
+        self,
+        run: RunSpec,
+        folder: Path,
+        admitted: Callable[[Collection[PeerID]], Collection[PeerID]],
+        form: PayloadFormat | None = None,
+    ) -> None:
         self.run = run
         self.folder = folder
+        self._admitted = admitted
+        self._form = form
         self._store = ExpertStore(folder)
         self._loaded: dict[tuple[str, Card], Expert] = {}
         self._loading = threading.Lock()
 
-    @classmethod
-    def of(cls, paths: Paths) -> StoredExperts | None:
-        """Return those of the node's last run, or None if that has another mode."""
-        run_id = last_run_of(paths)
-        spec = run_id and stored_spec(paths.run_dir(run_id), run_id)
-        if not (spec and spec.mode == MODE):
-            return None
-        from murmura.node.amendments.stored_run import stored_run  # loads cryptography
-
-        run = stored_run(paths, run_id)
-        return None if run is None else cls(run, paths.run_dir(run.run_id))
-
     def cards(self) -> dict[str, Card]:
-        """Return the experts by name. A ban applies even if the node has not run since."""
-        amendments = amendments_of(self.folder, self.run.run_id)
-        access = amendments.newest().access if amendments else Access()
-        stored = (card for card in self._store.cards() if self._store.path(card).is_file())
-        return by_name([card for card in stored if not access.refuses(card.author)])
+        """Return the experts by name."""
+        stored = [card for card in self._store.cards() if self._store.path(card).is_file()]
+        admitted = self._admitted([card.author for card in stored])
+        return by_name([card for card in stored if card.author in admitted])
 
     @functools.cached_property
     def format(self) -> PayloadFormat:
         from murmura.swarm.routed.payload import PayloadFormat
 
-        return PayloadFormat(self.run)
+        return self._form or PayloadFormat(self.run)
 
     def experts(self) -> list[Expert]:
         """Return the current experts, and read only the files that are new since the last call."""
@@ -91,12 +86,12 @@ class StoredExperts:
         return Library(replace(model, run=run.name), self.experts)
 
 
-def authors(folder: Path, *, withdrawn: bool) -> list[PeerID]:
-    """Return the authors of the experts in a run's directory, or those of its withdrawals."""
-    return [card.author for card in ExpertStore(folder).cards() if card.is_withdrawal == withdrawn]
+def authors(folder: Path) -> dict[PeerID, bool]:
+    """See `ModeInfo.authors`."""
+    return {card.author: not card.is_withdrawal for card in ExpertStore(folder).cards()}
 
 
-def removed_experts(folder: Path, *, old: Access, new: Access) -> Iterator[str]:
+def removed_experts(folder: Path, old: Access, new: Access) -> Iterator[str]:
     """Yield a sentence for each stored expert that members stop using."""
     store = ExpertStore(folder)
     for name, card in by_name(store.cards() + store.aside()).items():

@@ -1,0 +1,1 @@
+"""A run's result or an export, as `murmura export`, `eval`, `chat` and `serve` open it."""
