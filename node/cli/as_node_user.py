@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import click
 
-from murmura.node.cli.options import ChosenNode
+from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.errors import ConfigError, NodeError, PermissionRefusedError, file_error
 from murmura.node.host.config import settings_pinned
 from murmura.node.host.node_user import NodeUser, followed, owner_of

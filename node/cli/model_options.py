@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.cli.options import (
-    ChosenNode,
     F,
     FiniteRange,
     node_options,

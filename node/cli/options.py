@@ -7,49 +7,20 @@ import json
 import math
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import click
 
-from murmura.node.control.client import ControlClient, open_control
+from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.host.hints import complete_hints
 from murmura.node.host.node_user import node_user
-from murmura.node.host.paths import Paths
 from murmura.protocols.ids import PeerID
 from murmura.protocols.shown import shown
-
-if TYPE_CHECKING:
-    from murmura.node.host.config import Effective
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 _USE_FILES: Final = ("amend", "bench", "chat", "checkpoints", "doctor", "eval", "export", "serve")
 """Commands that use the state directory's files. Root runs them as that directory's owner."""
-
-
-@dataclass(frozen=True, slots=True)
-class ChosenNode:
-    """The node on this machine that a command addresses. All methods raise NodeError."""
-
-    state_dir: str | None = None
-    runtime_dir: str | None = None
-    config_file: str | None = None
-
-    def settings(self, **flags: object) -> Effective:
-        """Read its settings, with further flags. A flag that is None was not given."""
-        from murmura.node.host.config import load
-
-        flags |= {"state_dir": self.state_dir, "runtime_dir": self.runtime_dir}
-        given = {key: value for key, value in flags.items() if value is not None}
-        return load(given, config_file=Path(self.config_file) if self.config_file else None)
-
-    def paths(self) -> Paths:
-        return self.settings().paths
-
-    def connect(self) -> ControlClient:
-        return open_control(self.paths())
 
 
 def node_options(function: F) -> F:

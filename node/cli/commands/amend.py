@@ -13,8 +13,8 @@ from murmura.node.amendments.drafting import Drafter, NewLength, Request
 from murmura.node.amendments.keys import find_key
 from murmura.node.amendments.store import Store
 from murmura.node.amendments.weights import Daemon, Rewind
+from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.cli.options import (
-    ChosenNode,
     FiniteRange,
     LargeCount,
     PeerIdType,

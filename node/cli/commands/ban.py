@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import click
 
+from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.cli.commands.pause import seconds_of
-from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
+from murmura.node.cli.options import json_option, node_options, print_json
 
 
 @click.command()

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from murmura.node import exit_codes
-from murmura.node.cli.options import ChosenNode, FiniteRange, json_option, node_options, print_json
+from murmura.node.cli.chosen_node import ChosenNode
+from murmura.node.cli.options import FiniteRange, json_option, node_options, print_json
 from murmura.node.errors import ConfigError
 from murmura.node.host.limits import cap_library_threads, processor
 from murmura.node.run.forecast import forecast_lines

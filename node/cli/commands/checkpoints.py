@@ -9,8 +9,8 @@ from typing import Any
 import click
 
 from murmura.node import exit_codes
+from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.cli.options import (
-    ChosenNode,
     json_option,
     node_options,
     print_json,

@@ -8,7 +8,8 @@ from typing import Any
 
 import click
 
-from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json, text_options
+from murmura.node.cli.chosen_node import ChosenNode
+from murmura.node.cli.options import json_option, node_options, print_json, text_options
 from murmura.node.create.draft import toml
 from murmura.node.host.config import Effective, Setting
 from murmura.protocols.shown import shown

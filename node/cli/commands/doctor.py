@@ -7,7 +7,8 @@ from dataclasses import asdict
 import click
 
 from murmura.node import exit_codes
-from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
+from murmura.node.cli.chosen_node import ChosenNode
+from murmura.node.cli.options import json_option, node_options, print_json
 from murmura.node.host.hints import complete_hints
 from murmura.protocols.shown import shown
 

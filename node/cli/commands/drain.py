@@ -9,7 +9,8 @@ from typing import Any
 import click
 
 from murmura.node import exit_codes
-from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
+from murmura.node.cli.chosen_node import ChosenNode
+from murmura.node.cli.options import json_option, node_options, print_json
 from murmura.node.control.client import ControlClient
 from murmura.node.errors import ControlError, LostError, NodeError, NotRunningError
 from murmura.node.host.hints import complete_hints

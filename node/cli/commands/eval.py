@@ -12,9 +12,9 @@ from typing import Any, Final
 
 import click
 
+from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.cli.model_options import compute_options, expert_option, load_settings
 from murmura.node.cli.options import (
-    ChosenNode,
     F,
     dataset_options,
     json_option,

@@ -7,8 +7,9 @@ from typing import Any, Final
 
 import click
 
+from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.cli.heat import heat_lines
-from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json, print_note
+from murmura.node.cli.options import json_option, node_options, print_json, print_note
 from murmura.node.errors import NodeError
 from murmura.node.results.opening import open_result, result_errors
 from murmura.protocols.shown import counted, shown

@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.cli.commands.checkpoints import (
     also_option,
     best_option,
@@ -15,7 +16,6 @@ from murmura.node.cli.commands.checkpoints import (
     original_option,
 )
 from murmura.node.cli.options import (
-    ChosenNode,
     json_option,
     node_options,
     print_json,

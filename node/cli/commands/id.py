@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import click
 
-from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
+from murmura.node.cli.chosen_node import ChosenNode
+from murmura.node.cli.options import json_option, node_options, print_json
 
 
 @click.command()

@@ -9,7 +9,8 @@ import click
 
 from murmura.node.amendments.keys import default_key, import_key, keys_in
 from murmura.node.cli.as_node_user import run_as
-from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
+from murmura.node.cli.chosen_node import ChosenNode
+from murmura.node.cli.options import json_option, node_options, print_json
 from murmura.node.errors import ConfigError
 from murmura.node.host.identity import Identity
 from murmura.node.host.node_user import followed, node_user

@@ -9,8 +9,9 @@ from typing import Any, Final
 import click
 
 from murmura.node import exit_codes
+from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.cli.commands.drain import waits_for
-from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
+from murmura.node.cli.options import json_option, node_options, print_json
 from murmura.node.errors import ControlError, NodeError, NotRunningError
 from murmura.node.host.hints import complete_hints
 from murmura.protocols.shown import shown

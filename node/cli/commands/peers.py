@@ -6,7 +6,8 @@ from typing import Any
 
 import click
 
-from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
+from murmura.node.cli.chosen_node import ChosenNode
+from murmura.node.cli.options import json_option, node_options, print_json
 from murmura.node.host.hints import complete_hints
 from murmura.protocols.shown import shown
 
