@@ -57,7 +57,7 @@ class Export:
           ExportRefusedError, OSError
         """
         run = self.context.run
-        model = self.context.run.model.require(ByteTransformerSpec)
+        model = run.model.require(ByteTransformerSpec)
         spec = run.settings(MoeSpec)
         trunks = await self._trunks()
         tensors = dict(self.models.tensors_of(torch.stack(trunks).mean(dim=0)))

@@ -37,7 +37,9 @@ def check_data(run: RunSpec, path: str) -> str:
     """Read the run's text as a trainer would."""
     from murmura.swarm.kinds.opening import open_text  # loads numpy
 
-    return f"{len(open_text(run, path=path).tokens)} bytes, hash {run.data.require(TextSpec).sha256[:8]} matches the run"
+    text = open_text(run, path=path)
+    sha256 = run.data.require(TextSpec).sha256
+    return f"{len(text.tokens)} bytes, hash {sha256[:8]} matches the run"
 
 
 def waits_for(section: Mapping[str, Any]) -> str:

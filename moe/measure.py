@@ -45,10 +45,5 @@ def rows_per_s(run: RunSpec, seconds: float, device: str = "cpu") -> float:
 def experts_in_a_second(run: RunSpec, rows_per_s: float) -> int:
     """Return how many experts (at least 1) can step once a second, each on its share of one batch."""
     spec = run.settings(MoeSpec)
-    rows = (
-        run.training.batch
-        * run.model.require(ByteTransformerSpec).context
-        * spec.k
-        / math.prod(spec.grid)
-    )
+    rows = run.training.batch * run.model.context * spec.k / math.prod(spec.grid)
     return max(1, int(rows_per_s / max(1.0, rows)))

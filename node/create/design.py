@@ -42,7 +42,7 @@ def model_table(model: HuggingFaceSpec, *, has_weights: bool) -> Commented:
     """Return `[model]` for a Hugging Face model."""
     embeddings = "share weights" if model.tied else "are separate"
     table: Table = {
-        "kind": model.kind,
+        "kind": "huggingface",
         "folder": Commented(model.folder, "local path; does not affect the run ID"),
         "sha256": Commented(model.sha256, "hash of the config, tokenizer and weights"),
         "files": Commented(model.files, "format version of the hash; not a count"),

@@ -82,12 +82,12 @@ class ShardSupply:
 
     def _open(self, shards: tuple[NamedFile, ...]) -> Opening:
         parameters = trained_numbers(self._run) // getattr(self._run.table, "stages", 1)
-        model_kind(self._run.model).check(self._run.data)
         return Opening(
             self._run,
             shards,
             self._exchange.sources,
             self._transfers.membership.folder,
+            vocabulary=model_kind(self._run.model).check(self._run.data),
             cache_bytes=self._transfers.config.shard_cache_mb * 10**6,
             reserved_bytes=_RESERVED_BYTES * parameters,
         )

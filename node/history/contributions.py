@@ -58,7 +58,7 @@ def unit_of(run: RunSpec) -> Unit:
     data = run.data
     if data.is_scripted:  # a script chooses its own batches
         return Unit("steps", 1 / run.training.batch)
-    if run.has_examples and data.example_tokens:
+    if data.example_tokens and (run.has_examples or data.is_private):
         return Unit("tokens", data.example_tokens)
     context = run.model.context
     return Unit("tokens", context) if context > 1 else Unit()

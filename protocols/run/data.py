@@ -53,6 +53,7 @@ class DataSettings(KindSettings):
     smallest_shape: ClassVar[tuple[int, int, int, int]] = (1, 1, 1, 2)
     """Channels, height, width and classes of images, as far as is known before they are read."""
 
+    # Keys of some kinds, with their values in all others.
     subset: str = ""
     train_split: str = ""
     partition: str = ""

@@ -39,6 +39,7 @@ class ModelSettings(KindSettings):
     can_recompute: ClassVar[bool] = False
     """It can trade time for the memory of activations and logits."""
 
+    # Keys of some kinds, with their values in all others.
     context: int = 1
     dtype: Dtype = "float32"
     norm: bool = False

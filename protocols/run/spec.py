@@ -15,8 +15,6 @@ from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import RunID
 from murmura.protocols.run.data import (
     DataSpec,
-    ExamplesSpec,
-    ShardsSpec,
 )
 from murmura.protocols.run.model import ByteTransformerSpec, ModelSpec
 from murmura.protocols.run.optimizer import AdamWSpec, OptimizerSpec
@@ -288,15 +286,6 @@ def run_from_plain(data: Any) -> RunSpec:
     if common.training.tokens or common.training.passes:
         values["training"] = _with_steps(common, data["training"].get("steps"))
     return RunSpec(**values, table=table)
-
-
-def pass_size(data: DataSpec, model: ModelSpec) -> tuple[float, int]:
-    """Return the sequences and the tokens in one pass over the data; 0 if the run does not say."""
-    if isinstance(data, ShardsSpec):
-        return data.training_tokens / getattr(model, "context", 1), data.training_tokens
-    if isinstance(data, ExamplesSpec):
-        return data.training_sequences, data.training_tokens
-    return 0, 0
 
 
 def _with_steps(run: _Common, stated: int | None) -> TrainingSpec:

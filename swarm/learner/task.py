@@ -17,7 +17,7 @@ import struct
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol, TypeAlias, cast
 
 import torch
 import torch.nn.functional as F
@@ -37,7 +37,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.partition import partition
 from murmura.swarm.data.samples import Samples, Split
 from murmura.swarm.data.sequences import Batching, Row, RunText, Sampler, TokenBatch
-from murmura.swarm.data.source import RunData
+from murmura.swarm.data.source import RunData, as_text
 from murmura.swarm.hosting.device import device_of, free_bytes
 from murmura.swarm.kinds.models.registry import build_stage, model_kind
 from murmura.swarm.kinds.opening import read_data
@@ -165,7 +165,9 @@ def open_task(run: RunSpec, *, path: str = "", kept_in: Path | None = None) -> T
 
 def task_of(run: RunSpec, data: RunData) -> Task:
     """Return the task on data that is already open. Blocks, and raises DataError."""
-    return ClassificationTask(run, data) if isinstance(data, Split) else TextTask(run, data)
+    if run.data.is_text:
+        return TextTask(run, as_text(data))
+    return ClassificationTask(run, cast("Split", data))
 
 
 def task_without_data(run: RunSpec) -> Task:

@@ -13,7 +13,7 @@ from safetensors import SafetensorError
 from safetensors.numpy import load_file, save
 
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import ShardsSpec
 from murmura.protocols.run.files import NamedFile, list_of
 from murmura.protocols.run.shard_list import SHARD_LIST_BYTES_MAX, shards_untrusted
@@ -29,7 +29,7 @@ from murmura.swarm.data.shards.packing import Tokens
 from murmura.swarm.data.shards.store import Sources, Store, UnreadableShardError
 from murmura.swarm.data.shards.text import ShardedText
 from murmura.swarm.state.files import replacing, write_all
-from murmura.swarm.tokenizers.loading import load_tokenizer
+from murmura.swarm.tokenizers.loading import Vocabulary, load_tokenizer
 
 SHARD_LIST: Final = "shard-list"
 _VALIDATION: Final = "validation.safetensors"
@@ -109,7 +109,10 @@ def tokens_digest(encoder: TokenEncoder, text_path: Path) -> str:
 class Opening:
     """A corpus that may still lack its validation rows, so that a caller can fetch their shards.
 
-    The constructor and methods block, and raise DataError. The caller has verified the model's files.
+    The constructor and methods block, and raise DataError.
+
+    Args:
+      vocabulary: the result of verifying the run's model, which must have a tokenizer.
     """
 
     def __init__(
@@ -119,15 +122,17 @@ class Opening:
         sources: Sources,
         folder: Path,
         *,
+        vocabulary: Vocabulary | None,
         cache_bytes: int,
         reserved_bytes: int = 0,
     ) -> None:
         data = run.data.require(ShardsSpec)
-        model = run.model.require(HuggingFaceSpec)
-        tokenizer = load_tokenizer(Path(model.folder).expanduser())
+        model = run.model
+        assert vocabulary is not None
+        tokenizer = load_tokenizer(Path(vocabulary.folder))
         self._data = data
         self._path = folder / _VALIDATION
-        self._encoder = encoder = TokenEncoder(model, tokenizer, None)
+        self._encoder = encoder = TokenEncoder(vocabulary, tokenizer, None)
         validation, self._skipped = _stored_validation(self._path)
         self._new_order = partial(Order, shards, data, context=model.context, seed=run.seed)
         order = self._new_order(unreadable=self._skipped)

@@ -70,7 +70,6 @@ def save_folder(
     about: Mapping[str, Any],
     *,
     merge: Merge = False,
-    turns: TurnsSpec | None = None,
     dtype: str = "",
     data: DataSpec | None = None,
 ) -> int:
@@ -80,7 +79,6 @@ def save_folder(
       model: The run's model. The config and tokenizer come from its directory.
       parameters: All trained parameters, under their names in the run. May be lazy.
       merge: Write the whole model even if the run trains adapters.
-      turns: The markup around each turn, if the model was trained on conversations.
       dtype: Type of the weights. By default, a whole model trained on `examples` keeps the type of
         its source, and everything else is float32.
       data: The run's data spec.
@@ -105,7 +103,7 @@ def save_folder(
         if adapts
         else as_published(TrainedModel(model, parameters, original=merge == "original"), model)
     )
-    chat = turns if data is None else data.chat_format
+    chat = None if data is None else data.chat_format
     stops, template = trained_format(source, chat, data)
     told = {key: about[key] for key in ("run", "run_id", "step")}
     if chat is not None:

@@ -5,8 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from murmura.protocols.run import DigitsSpec, RunSpec
-from murmura.protocols.run.data import ImagesSpec
+from murmura.protocols.run import DigitsSpec, ImagesSpec, RunSpec
 from murmura.swarm.data.digits import read_digits
 from murmura.swarm.data.images import Images, read_images
 from murmura.swarm.kinds.data.base import DataKind, Reading

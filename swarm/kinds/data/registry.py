@@ -10,11 +10,12 @@ from murmura.protocols.run import (
     DigitsSpec,
     DocumentsSpec,
     ExamplesSpec,
+    ImagesSpec,
     OwnDataSpec,
+    ScriptDataSpec,
     ShardsSpec,
     TextSpec,
 )
-from murmura.protocols.run.data import ImagesSpec, ScriptDataSpec
 from murmura.swarm.kinds.data.base import DataKind
 from murmura.swarm.kinds.data.examples import ExamplesKind, OwnDataKind
 from murmura.swarm.kinds.data.images import DigitsKind, ImagesKind

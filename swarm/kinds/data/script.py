@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import NoReturn
 
-from murmura.protocols.run import RunSpec
-from murmura.protocols.run.data import ScriptDataSpec
+from murmura.protocols.run import RunSpec, ScriptDataSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.kinds.data.base import DataKind, Reading
 

@@ -28,7 +28,9 @@ class ShardsKind(DataKind[ShardsSpec]):
         try:
             sources = sources_of(spec, place)
             shards = stored_list(spec, folder) or rebuilt_list(spec, place, sources.hub)
-            opening = Opening(run, shards, sources, folder, cache_bytes=CACHE_BYTES)
+            opening = Opening(
+                run, shards, sources, folder, vocabulary=reading.vocabulary, cache_bytes=CACHE_BYTES
+            )
             opening.finish()
         except BaseException:
             shutil.rmtree(folder)

@@ -7,10 +7,9 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Protocol, TypeAlias, TypeVar
 
-from murmura.protocols.run import TurnsSpec
+from murmura.protocols.run import ModelSpec, TurnsSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.run.data import DataSettings
-from murmura.protocols.run.model import ModelSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.models.classifier_sizes import ClassifierSizes, SampleShape
 from murmura.swarm.models.cut import Cut

@@ -7,17 +7,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from murmura.protocols.run import (
     ByteTransformerSpec,
+    ConvnetSpec,
     HuggingFaceSpec,
+    InstalledModelSpec,
+    MlpSpec,
+    ModelSpec,
     ScriptExpertsSpec,
     ScriptModelSpec,
 )
-from murmura.protocols.run.model import (
-    ConvnetSpec,
-    InstalledModelSpec,
-    LayeredModelSpec,
-    MlpSpec,
-    ModelSpec,
-)
+from murmura.protocols.run.model import LayeredModelSpec
 from murmura.swarm.kinds.models.base import ModelKind
 from murmura.swarm.kinds.models.byte_transformer import ByteTransformerKind
 from murmura.swarm.kinds.models.classifiers import ConvnetKind, MlpKind

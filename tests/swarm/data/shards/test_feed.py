@@ -12,6 +12,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.shards.feed import Feed
 from murmura.swarm.data.shards.opening import Opening, stored_list
 from murmura.swarm.data.shards.store import Sources
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.kinds.opening import open_text
 from murmura.swarm.tokenizers.loading import load_tokenizer
 from tests.patience import PATIENCE_S
@@ -49,7 +50,12 @@ class Members:
 
 def feeding(run, folder, members, use, *, cache_bytes=10**8):
     opening = Opening(
-        run, stored_list(run.data, folder), Sources(), folder, cache_bytes=cache_bytes
+        run,
+        stored_list(run.data, folder),
+        Sources(),
+        folder,
+        vocabulary=model_kind(run.model).check(run.data),
+        cache_bytes=cache_bytes,
     )
 
     async def main():
@@ -102,7 +108,14 @@ def test_a_node_and_a_command_read_the_same_rows(run, corpus, tmp_path):
     assert [list(row) for row in rows] == [list(row) for row in offline.rows(range(500, 508))]
     assert len(members.sent) <= 3  # the validation shard and one window
     shutil.rmtree(tmp_path / "shards")
-    assert not Opening(run, offline.store.shards, Sources(), tmp_path, cache_bytes=1).missing
+    assert not Opening(
+        run,
+        offline.store.shards,
+        Sources(),
+        tmp_path,
+        vocabulary=model_kind(run.model).check(run.data),
+        cache_bytes=1,
+    ).missing
 
 
 def test_a_missing_shard_is_reported_and_awaited(run, corpus, tmp_path):

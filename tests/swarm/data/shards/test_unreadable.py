@@ -14,6 +14,7 @@ from murmura.swarm.data.errors import DataError, ParserUnavailableError, Unreada
 from murmura.swarm.data.shards.opening import Opening
 from murmura.swarm.data.shards.order import Block, Order, first_shards
 from murmura.swarm.data.shards.store import Sources
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.kinds.opening import open_text
 from tests.node.nodes import invite_of, open_world
 from tests.node.test_collective import finished, train, until
@@ -104,7 +105,14 @@ def test_members_agree_whichever_shard_they_meet_first(corpus, tokenizer, tmp_pa
 
     rows = feeding(run, tmp_path, Members(corpus), read)
     other = open_text(run)
-    restarted = Opening(run, other.store.shards, Sources(own=corpus), tmp_path, cache_bytes=10**8)
+    restarted = Opening(
+        run,
+        other.store.shards,
+        Sources(own=corpus),
+        tmp_path,
+        vocabulary=model_kind(run.model).check(run.data),
+        cache_bytes=10**8,
+    )
     count = other.order.pass_rows
     for text in other, restarted.text:
         backwards = text.rows(range(count)[::-1])
