@@ -98,7 +98,7 @@ class Conspiracy:
 
     @property
     def _is_active(self) -> bool:
-        return self._honest[0].peer.core.rounds in self._attack.rounds
+        return self._honest[0].peer.core.state.rounds in self._attack.rounds
 
     def watch(self, node: Node) -> None:
         self._honest.append(node)

@@ -81,11 +81,11 @@ async def _train(swarm: Swarm, trial: Trial) -> Outcome:
     cpu_s = time.process_time() - started_s
     training = swarm.run.training
     samples = max(sum(node.accepted[name] for name in names) for node in honest)
-    pairings = sum(node.peer.core.rounds for node in honest) * (len(honest) - 1)
+    pairings = sum(node.peer.core.state.rounds for node in honest) * (len(honest) - 1)
     return Outcome(
         loss=max(node.loss for node in {node.replica.base: node for node in honest}.values()),
         honest_share=samples / (training.steps * training.batch),
-        rounds=honest[0].peer.core.rounds,
+        rounds=honest[0].peer.core.state.rounds,
         rejected=max((screening.rejected for screening in screenings), default=0),
         honest_refused_share=len(refused) / max(1, pairings),
         honest_blamed=len({peer for node in honest for peer in node.guard.faults()} & names),

@@ -50,7 +50,7 @@ def under_churn(run: RunSpec, peers: int, kills: int) -> dict[str, Any]:
         await swarm.until(lambda: any(node.peer.finished for node in swarm.nodes))
         trained_s = trio.current_time()
         sent = {node: node.rates.sent_bytes for node in everybody}
-        members = [node for node in everybody if node.peer.core.rounds]
+        members = [node for node in everybody if node.peer.core.state.rounds]
         reserve = [node for node in everybody if node not in members]
         await swarm.finish(swarm.nodes)
         weights = {node.replica.outer.parameters.numpy().tobytes() for node in swarm.nodes}
@@ -62,7 +62,7 @@ def under_churn(run: RunSpec, peers: int, kills: int) -> dict[str, Any]:
             "seconds_to_train": trained_s,
             "seconds_until_all_have_the_model": trio.current_time(),
             "member_bytes_per_round": sum(sent[node] for node in members)
-            // sum(node.peer.core.rounds for node in members),
+            // sum(node.peer.core.state.rounds for node in members),
             "reserve_bytes_per_second": round(
                 statistics.fmean(map(sent.__getitem__, reserve)) / trained_s
             ),
@@ -72,4 +72,4 @@ def under_churn(run: RunSpec, peers: int, kills: int) -> dict[str, Any]:
 
 
 def _leader(swarm: Swarm) -> Node:
-    return max(swarm.nodes, key=lambda node: (node.replica.version, node.peer.core.rounds))
+    return max(swarm.nodes, key=lambda node: (node.replica.version, node.peer.core.state.rounds))

@@ -58,7 +58,7 @@ def train(
         return Outcome(
             loss=round(first.loss, 4),
             seconds=trio.current_time(),
-            rounds=first.peer.core.rounds,
+            rounds=first.peer.core.state.rounds,
             bytes_up=sum(node.rates.sent_bytes for node in nodes) // peers,
             bytes_down=sum(node.rates.received_bytes for node in nodes) // peers,
         )

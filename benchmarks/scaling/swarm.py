@@ -14,7 +14,8 @@ from dataclasses import dataclass, field
 from torch import Tensor
 
 from benchmarks.collective.population import butterfly_mean
-from murmura.protocols.collective.adaptive import AdaptiveCollective
+from murmura.protocols.collective.adaptive.planning import AdaptivePlanning, adaptive_collective
+from murmura.protocols.collective.collective import Collective
 from murmura.protocols.collective.events import (
     ApplyMean,
     AskStatus,
@@ -31,6 +32,7 @@ from murmura.protocols.collective.events import (
 )
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.collective.settings import CollectiveSpec, budget_of
+from murmura.protocols.collective.state import PeerOptions
 from murmura.protocols.core import Received, Send
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
@@ -60,7 +62,7 @@ class Outcome:
 
 @dataclass(slots=True)
 class _Peer:
-    core: AdaptiveCollective
+    core: Collective[AdaptivePlanning]
     learner: Learner
     replica: Replica
     cost: Cost
@@ -82,7 +84,8 @@ class VirtualSwarm:
         self._peers: dict[PeerID, _Peer] = {}
         for index, cost in enumerate(costs):
             name = PeerID(b"peer%04d" % index)
-            core = AdaptiveCollective(name, spec, budget_of(run), rng=random.Random(0), founds=True)
+            options = PeerOptions(rng=random.Random(0), founds=True)
+            core = adaptive_collective(name, spec, budget_of(run), options)
             learner = Learner(run, task, task.batches(0, salt=b""), seed=run.seed)
             self._peers[name] = _Peer(core, learner, Replica(learner, spec), cost)
         self._events: list[tuple[float, int, PeerID, CollectiveEvent]] = []
@@ -92,7 +95,7 @@ class VirtualSwarm:
 
     def train(self) -> Outcome:
         for name, peer in self._peers.items():
-            peer.core.contacts = tuple(other for other in self._peers if other != name)
+            peer.core.state.contacts = tuple(other for other in self._peers if other != name)
             for effect in peer.core.start(0.0):
                 self._perform(0.0, name, effect)
         while not any(peer.core.finished for peer in self._peers.values()):
@@ -123,7 +126,7 @@ class VirtualSwarm:
             case BeginRound():
                 self._joined[name] = effect, peer.replica.propose(0)
                 self._post(name, RoundBegun(now_s, 0, finite=True))
-                if peer.core.gathering.peers <= self._joined.keys():
+                if peer.core.planning.gathering.peers <= self._joined.keys():
                     self._average(now_s, effect.version)
             case ApplyMean():
                 self._apply(now_s, peer, effect)

@@ -30,6 +30,7 @@ from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.membership import Membership
 from murmura.node.training.phase_start import begins_phase
 from murmura.protocols.amendments.chain import Chain
+from murmura.protocols.collective.adaptive.planning import AdaptivePlanning
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.health import Facts, Health
 from murmura.protocols.records import Statement
@@ -124,7 +125,8 @@ class Volunteer:
     @property
     def is_in_reserve(self) -> bool:
         peer = self.mode._peer
-        return peer is not None and getattr(peer.core, "in_reserve", False)
+        planning = peer.core.planning if peer else None
+        return isinstance(planning, AdaptivePlanning) and planning.roster.in_reserve
 
     def start(self, *, paused: bool = False) -> None:
         world = self.world

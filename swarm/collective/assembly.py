@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import functools
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.collective.state import PeerOptions
 from murmura.protocols.ids import PeerID
 from murmura.protocols.links import DIRECT_BYTES_PER_S, RELAYED_FACTOR
 from murmura.protocols.run import RunSpec
@@ -39,7 +40,7 @@ class Parts:
     """A replica, and the constructors of the parts that are renewed when its peer restarts."""
 
     replica: Replica
-    workload: Callable[[RunContext, Replica, Averager, Mapping[str, Any]], Workload]
+    workload: Callable[[RunContext, Replica, Averager, PeerOptions], Workload]
     defence: Callable[[RunContext, Resources, Replica], Defence] = Screening
     averager: Callable[..., Averager] = Averager
     is_judge: Callable[[PeerID], bool] = lambda peer: False
@@ -106,19 +107,19 @@ def open_peer(
     def is_member(peer: PeerID) -> bool:
         return replica.ancestry.knows(member_name(peer))
 
-    options = {
-        "rng": core_rng,
-        "founds": founds,
-        "kept": kept,
-        "verified": not replica.inner.keeps_progress,
-        "halts": replica.learner.halts,
-        "has_data": has_data,
-        "has_begun": context.has_begun,
-        "is_known": defence.is_used,
-        "is_member": is_member if defence.computes_loss else None,
-        "step": replica.step,
-        "fragments": replica.kept(),
-    }
+    options = PeerOptions(
+        rng=core_rng,
+        founds=founds,
+        kept=kept,
+        verified=not replica.inner.keeps_progress,
+        halts=replica.learner.halts,
+        has_data=has_data,
+        has_begun=context.has_begun,
+        is_known=defence.is_used,
+        is_member=is_member if defence.computes_loss else None,
+        step=replica.step,
+        fragments=replica.kept(),
+    )
     return CollectivePeer(
         context,
         resources,

@@ -9,11 +9,11 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.collective.ancestry import Ancestry
-from murmura.protocols.collective.collective import LAST_ROUNDS_MAX
 from murmura.protocols.collective.events import FetchState, StateFailed, StateFetched
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.planner import check_plan_untrusted
 from murmura.protocols.collective.settings import budget_of
+from murmura.protocols.collective.state import LAST_ROUNDS_MAX
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.swarm.collective.defences.base import Defence

@@ -5,11 +5,11 @@ from __future__ import annotations
 import hashlib
 from dataclasses import replace
 
-from murmura.protocols.collective.collective import LAST_ROUNDS_MAX
 from murmura.protocols.collective.messages import HISTORY_MAX
 from murmura.protocols.collective.plan import to_bytes
 from murmura.protocols.collective.planner import exceeds, resumed_plan
 from murmura.protocols.collective.settings import budget_of
+from murmura.protocols.collective.state import LAST_ROUNDS_MAX
 from murmura.protocols.run import RunSpec
 from murmura.swarm.collective.replica.history import History
 

@@ -24,6 +24,7 @@ from murmura.protocols.collective.lineage import (
     prevailing,
 )
 from murmura.protocols.collective.messages import PeerStatus, Stance
+from murmura.protocols.collective.policies import Planning
 from murmura.protocols.collective.progress import ASKED_MAX
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import PeerUnreachableError
@@ -61,7 +62,7 @@ class Lineage:
         context: RunContext,
         resources: Resources,
         replica: Replica,
-        core: Collective,
+        core: Collective[Planning],
         *,
         feed: Callable[[CollectiveEvent], None],
         suspended: Callable[[], Collection[PeerID]],
@@ -88,7 +89,7 @@ class Lineage:
             case Checksum(fragment, lineage_hash, value):
                 for own in self._checksums:
                     if (own.fragment, own.line) == (fragment, lineage_hash):
-                        if own.value != value and incoming.peer in self._core.contacts:
+                        if own.value != value and incoming.peer in self._core.state.contacts:
                             self._compare_soon(own)
                         return Answer(encode(own))
                 return Answer()
@@ -110,7 +111,7 @@ class Lineage:
 
     async def group_knows_founder(self) -> bool:
         """Ask some members of our last round whether their ancestry is closed."""
-        others = [peer for peer in self._core.fragments[0].group if peer != self._me]
+        others = [peer for peer in self._core.state.fragments[0].group if peer != self._me]
         for peer in self._rng.sample(others, min(_ANCESTRIES_ASKED, len(others))):
             ancestry = await self.ancestry_of(peer)
             if ancestry is not None and not ancestry.is_open:
@@ -119,7 +120,7 @@ class Lineage:
 
     async def stance_of(self, peer: PeerID, status: PeerStatus) -> Stance:
         """Tell a member if we are clearly further than it is, and return its stance on that."""
-        rivals = self._core.progress.rivals
+        rivals = self._core.state.progress.rivals
         ours = self._core.status
         if rivals is None or not (status.step and status.fragments and ours.fragments):
             return "open"
@@ -134,7 +135,7 @@ class Lineage:
         return taken.stance if taken else "open"
 
     def _stance_on(self, peer: PeerID) -> Stance:
-        rivals = self._core.progress.rivals
+        rivals = self._core.state.progress.rivals
         if peer in self._suspended():
             return "refused"
         self._feed(LeadClaimed(trio.current_time(), peer))
@@ -177,11 +178,11 @@ class Lineage:
             self._uncompared = {}
             self._is_due = trio.Event()
             for own in due.values():
-                contacts = self._core.contacts
+                contacts = self._core.state.contacts
                 await self._compare(own, self._rng.sample(contacts, min(ASKED_MAX, len(contacts))))
 
     async def _compare(self, own: Checksum, peers: Sequence[PeerID]) -> None:
-        group = self._core.fragments[own.fragment].group
+        group = self._core.state.fragments[own.fragment].group
         found = dict[PeerID, int]()
 
         async def ask(peer: PeerID) -> None:

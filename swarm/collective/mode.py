@@ -13,7 +13,6 @@ import msgpack
 import trio
 from torch import Tensor
 
-from murmura.protocols.collective.collective import LAST_ROUNDS_MAX
 from murmura.protocols.collective.fragments import Schedule
 from murmura.protocols.collective.messages import (
     PeerStatus,
@@ -21,6 +20,7 @@ from murmura.protocols.collective.messages import (
     encode_message,
 )
 from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.collective.state import LAST_ROUNDS_MAX
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.founding import MODEL_HOLDER
 from murmura.protocols.frames import unpack_untrusted
@@ -196,7 +196,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         for part in self._outer_part():
             steps = min(part.version, self._run.training.steps)
             steps -= max(parted_at, self._run.origin.step)
-            if steps > self._peer.core.round_steps:
+            if steps > self._peer.core.state.round_steps:
                 item = await self._context.checkpoints.abandon(part, resources.compute, steps=steps)
                 self._abandoned.add(item)
                 self._local.forget_results()
@@ -276,7 +276,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             return progress
         progress = dataclasses.replace(
             progress,
-            in_run=progress.in_run and peer.core.ready,
+            in_run=progress.in_run and peer.core.state.ready,
             resting=peer.core.waits_for_peers > 0 and not peer.core.awaits_holder,
             problems=(*progress.problems, *self._round_problems()),
             samples_trained=self._local.recent.samples_trained,
@@ -288,17 +288,17 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         if peer.defence.is_distrusted:
             yield _DISTRUSTED
         for item in self._context.checkpoints.abandoned:
-            if any(map(item.is_same, self._abandoned)) or item.step > peer.core.step:
+            if any(map(item.is_same, self._abandoned)) or item.step > peer.core.state.step:
                 yield item.notice(self._run)
-        apart = peer.core.progress.apart
-        if versions := [apart[member] for member in peer.core.contacts if member in apart]:
+        apart = peer.core.state.progress.apart
+        if versions := [apart[member] for member in peer.core.state.contacts if member in apart]:
             yield _SPLIT.format(members=counted(len(versions), "member"), step=max(versions))
 
     def _round_problems(self) -> Iterator[str]:
         """Yield a problem if several rounds in a row were missed, or the run has outgrown one group."""
         if not self._spec.recipe and len(self._claims) >= self._spec.group_max:
             yield _CROWDED
-        missed = self._peer.core.missed_in_row if self._peer is not None else 0
+        missed = self._peer.core.state.missed_in_row if self._peer is not None else 0
         if missed > _MISSED_MAX:
             yield f"the last {missed} rounds were missed"
 
@@ -324,7 +324,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             return status
         core = peer.core
         now_s = trio.current_time()
-        last_s = core.last_round_s
+        last_s = core.state.last_round_s
         exchanged = peer.bytes_exchanged
         status |= peer.workload.detail() | peer.defence.detail()
         return status | {
@@ -343,14 +343,14 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             "bytes_per_step": round(exchanged / max(1, self._steps_trained)),
             "payload_bytes_per_step": round(peer.payload_bytes / max(1, self._steps_trained), 1),
             "rounds_replayed": peer.sync.replay.rounds_replayed if peer.sync.replay else 0,
-            "rounds": core.rounds,
-            "rounds_missed": core.missed,
-            "rounds_missed_in_row": core.missed_in_row,
+            "rounds": core.state.rounds,
+            "rounds_missed": core.state.missed,
+            "rounds_missed_in_row": core.state.missed_in_row,
             "last_round_seconds": None if last_s is None else round(now_s - last_s, 1),
             "group": len(peer.last_group),
-            "joined_early": core.joined_early,
-            "adoptions": core.progress.adoptions,
-            "rollbacks": core.rollbacks,
+            "joined_early": core.state.joined_early,
+            "adoptions": core.state.progress.adoptions,
+            "rollbacks": core.state.rollbacks,
             "fragments": [
                 {
                     "numbers": replica.fragments.size(index),
@@ -359,9 +359,9 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
                     "round": fragment.round,
                     "steps_not_averaged": fragment.trained,
                 }
-                for index, fragment in enumerate(core.fragments)
+                for index, fragment in enumerate(core.state.fragments)
             ],
-            "members": [{"peer_id": str(who)} for who in core.contacts],
+            "members": [{"peer_id": str(who)} for who in core.state.contacts],
         }
 
     # --- the model ---
@@ -417,7 +417,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             return await self._write_best(path, options)
         peer = self._peer
         replica = self._model
-        if peer is None or replica is None or not peer.core.ready:
+        if peer is None or replica is None or not peer.core.state.ready:
             raise ExportRefusedError("this node has not started training yet")
 
         step, parameters = await peer.on_model(replica.best)

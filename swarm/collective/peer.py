@@ -19,6 +19,7 @@ from murmura.protocols.collective import claims, events, messages
 from murmura.protocols.collective.collective import Collective
 from murmura.protocols.collective.lineage import is_compared
 from murmura.protocols.collective.plan import member_name
+from murmura.protocols.collective.policies import Planning
 from murmura.protocols.core import Blame, Left, LookForContacts, Send
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
@@ -59,7 +60,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
     SERVICE = COLLECTIVE_SERVICE
     encode = staticmethod(messages.encode_message)
     decode_untrusted = staticmethod(messages.decode_message_untrusted)
-    core: Collective
+    core: Collective[Planning]
     _hooks: CollectiveHooks
 
     def __init__(
@@ -81,7 +82,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         self.defence = defence
         self.averager = averager
         self.core = workload.core
-        self.divergence = self.core.divergence
+        self.divergence = self.core.state.divergence
         self.sync = StateSync(
             context,
             resources,
@@ -170,7 +171,9 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         now_s = trio.current_time
         nobody = not self.averager.core.contacts.live(now_s())
         was_alone = self.last_group == (self._context.me,) and not self.workload.drops_absent
-        alone = wanted.alone or (nobody and (was_alone or self.core.missed_in_row >= _MISSED_ALONE))
+        alone = wanted.alone or (
+            nobody and (was_alone or self.core.state.missed_in_row >= _MISSED_ALONE)
+        )
         try:
             proposal, codec = await self._compute.run_own(
                 lambda: (replica.propose(fragment, alone=alone), replica.outer.codec_of(fragment))
@@ -353,8 +356,8 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
     def _dispatch(self, event: events.CollectiveEvent) -> None:
         super()._dispatch(event)
         self._exclude_from_rounds()
-        self.replica.step = self.core.step
-        self.replica.trained = [fragment.trained for fragment in self.core.fragments]
+        self.replica.step = self.core.state.step
+        self.replica.trained = [fragment.trained for fragment in self.core.state.fragments]
         self.sync.observe(event)
         if self.core.finished and not self._finished:
             self._start(self._finish)
@@ -384,10 +387,12 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         super().contacts_found(tuple(peer for peer in peers if peer not in self.defence.suspended))
 
     def _exclude_from_rounds(self) -> None:
-        self.averager.core.contacts.ignore(self.defence.suspended.union(self.core.progress.apart))
+        self.averager.core.contacts.ignore(
+            self.defence.suspended.union(self.core.state.progress.apart)
+        )
 
     def _counts_on(self, peer: PeerID) -> bool:
-        return peer in self.core.contacts
+        return peer in self.core.state.contacts
 
     def stop(self) -> None:
         """Stop training and join one last round. `hooks.stopped` is called afterwards."""

@@ -66,7 +66,7 @@ class ScriptCollectiveMode(ScriptMode[Replica, CollectivePeer], CollectiveMode):
         return step_weight(sizes[peer], sizes.values()) if peer in sizes else 1.0
 
     def _members(self) -> Collection[PeerID]:
-        return () if self._peer is None else tuple(self._peer.core.contacts)
+        return () if self._peer is None else tuple(self._peer.core.state.contacts)
 
     def stop(self) -> None:
         """Join one last round before the script leaves. `ScriptThread.free` is set afterwards."""
@@ -82,10 +82,10 @@ class ScriptCollectiveMode(ScriptMode[Replica, CollectivePeer], CollectiveMode):
         core = self._peer.core
         group = self._peer.last_group
         return GroupStatus(
-            peers=len(core.contacts),
-            steps_to_average=core.steps_to_average,
+            peers=len(core.state.contacts),
+            steps_to_average=core.planning.steps_to_average,
             shared_with=max(0, len(group) - 1),
-            own_steps=max(fragment.trained for fragment in core.fragments),
+            own_steps=max(fragment.trained for fragment in core.state.fragments),
         )
 
     def _stopped(self) -> None:

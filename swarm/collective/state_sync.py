@@ -17,6 +17,7 @@ from murmura.protocols.collective.events import (
     StateFailed,
     StateFetched,
 )
+from murmura.protocols.collective.policies import Planning
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.calls import Answer, Incoming
@@ -48,7 +49,7 @@ class StateSync:
         context: RunContext,
         resources: Resources,
         replica: Replica,
-        core: Collective,
+        core: Collective[Planning],
         hooks: CollectiveHooks,
         *,
         feed: Callable[[CollectiveEvent], None],
@@ -122,7 +123,7 @@ class StateSync:
     async def fetch(self, wanted: FetchState) -> StateFetched | StateFailed:
         has_state = self._began_with_state or self._replica.histories[wanted.fragment].version
         # An amendment's weights may be ahead of the members' outer state, and are no measure of it.
-        is_new = not has_state and (self._context.run.continues or not self._core.ready)
+        is_new = not has_state and (self._context.run.continues or not self._core.state.ready)
         return await self._fetcher.fetch(wanted, self._defence(), is_new=is_new)
 
     async def adopt(self, fragment: int, counted: Tensor | None, averager: Averager) -> bool:
@@ -184,7 +185,7 @@ class StateSync:
         """Return a fragment's outer state, as members fetch it."""
         where, _, index = name.partition("/")
         known = where == OUTER and index.isascii() and index.isdigit() and len(index) < 4
-        if not known or int(index) >= len(self._replica.fragments) or not self._core.ready:
+        if not known or int(index) >= len(self._replica.fragments) or not self._core.state.ready:
             return None
         fragment = int(index)
         return Part(

@@ -58,8 +58,10 @@ def test_who_cheats_is_proven_to_and_nobody_else(cheat: str, tmp_path: Path) -> 
         honest, liars = swarm.nodes[: len(HONEST)], {node.me for node in swarm.nodes[len(HONEST) :]}
         await swarm.until(lambda: swarm.liars_found >= liars)
         assert swarm.liars_found == liars
-        rounds = {node: node.peer.core.rounds for node in honest}
-        await swarm.until(lambda: all(node.peer.core.rounds > rounds[node] for node in honest))
+        rounds = {node: node.peer.core.state.rounds for node in honest}
+        await swarm.until(
+            lambda: all(node.peer.core.state.rounds > rounds[node] for node in honest)
+        )
 
     play(tmp_path, script)
 
@@ -69,7 +71,7 @@ def test_what_cannot_be_told_from_a_bad_line_holds_up_nobody(kind: Kind, tmp_pat
     async def script(swarm: Swarm) -> None:
         await begin(swarm, kind)
         honest = swarm.nodes[: len(HONEST)]
-        await swarm.until(lambda: all(node.peer.core.rounds >= 4 for node in honest))
+        await swarm.until(lambda: all(node.peer.core.state.rounds >= 4 for node in honest))
         assert not swarm.liars_found
         assert not {peer for node in honest for peer in node.guard.faults()}.intersection(HONEST)
 
@@ -82,8 +84,8 @@ def test_a_member_that_prevents_audits_is_left_out(tmp_path: Path) -> None:
         *honest, liar = swarm.nodes
         await swarm.until(lambda: any(liar.me in node.verifier.core.suspended for node in honest))
         peer = next(node.peer for node in honest if liar.me in node.verifier.core.suspended)
-        rounds = peer.core.rounds
-        await swarm.until(lambda: peer.core.rounds >= rounds + 3)
+        rounds = peer.core.state.rounds
+        await swarm.until(lambda: peer.core.state.rounds >= rounds + 3)
         await swarm.until(lambda: set(peer.last_group) == set(HONEST))
         assert not swarm.liars_found
         assert not any(other in node.verifier.core.suspended for node in honest for other in HONEST)
@@ -95,7 +97,7 @@ def test_whoever_comes_with_many_identities_has_nobody_banned(tmp_path: Path) ->
     async def script(swarm: Swarm) -> None:
         await begin(swarm)
         honest = list(swarm.nodes)
-        await swarm.until(lambda: all(node.peer.core.rounds >= 6 for node in honest))
+        await swarm.until(lambda: all(node.peer.core.state.rounds >= 6 for node in honest))
         crowd = dataclasses.replace(
             hands_in(lambda: sign_flip), verifier=cheats.ACCUSES_FALSELY.verifier
         )
@@ -123,11 +125,11 @@ def test_a_newcomer_that_is_given_a_false_model_does_not_take_it(tmp_path: Path)
     async def script(swarm: Swarm) -> None:
         await begin(swarm, cheats.GIVES_A_FALSE_MODEL)
         honest, liar = swarm.nodes[0], swarm.nodes[-1]
-        await swarm.until(lambda: all(node.peer.core.rounds >= 2 for node in swarm.nodes))
+        await swarm.until(lambda: all(node.peer.core.state.rounds >= 2 for node in swarm.nodes))
         newcomer = await swarm.add(len(swarm.nodes))
-        newcomer.peer.core.progress._rng = Last(liar.me)
+        newcomer.peer.core.state.progress._rng = Last(liar.me)
         swarm.meet()
-        await swarm.until(lambda: newcomer.peer.core.rounds >= 3 or bool(newcomer.proven))
+        await swarm.until(lambda: newcomer.peer.core.state.rounds >= 3 or bool(newcomer.proven))
         assert not swarm.liars_found, "a liar's word had it banned"
         await swarm.until(
             lambda: newcomer.replica.histories[0].hashes[0] == honest.replica.histories[0].hashes[0]
@@ -152,7 +154,7 @@ def test_whoever_comes_with_many_identities_does_not_put_its_model_in_place_of_t
         crowd = [await swarm.add(seed) for seed in range(len(HONEST), 2 * len(HONEST) + 2)]
         for node in crowd:
             node.peer.contacts_found(tuple(other.me for other in crowd))
-        await swarm.until(lambda: all(node.peer.core.rounds >= 4 for node in swarm.nodes))
+        await swarm.until(lambda: all(node.peer.core.state.rounds >= 4 for node in swarm.nodes))
         # One that missed the first rounds is on probation. With fewer than three others past it, a
         # member also polls new peers (docs/security.md).
         await swarm.until(lambda: all(map(knows_all_honest_peers, honest)))
@@ -160,14 +162,15 @@ def test_whoever_comes_with_many_identities_does_not_put_its_model_in_place_of_t
             lineage_hash for node in crowd for lineage_hash in node.replica.histories[0].hashes[:-1]
         }
         swarm.meet()
-        rounds = {node: node.peer.core.rounds for node in honest}
+        rounds = {node: node.peer.core.state.rounds for node in honest}
 
         def has_given_way() -> bool:
             return any(theirs.intersection(node.replica.histories[0].hashes) for node in honest)
 
         await swarm.until(
             lambda: (
-                has_given_way() or all(node.peer.core.rounds >= rounds[node] + 4 for node in honest)
+                has_given_way()
+                or all(node.peer.core.state.rounds >= rounds[node] + 4 for node in honest)
             )
         )
         assert not has_given_way()

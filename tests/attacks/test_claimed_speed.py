@@ -41,12 +41,12 @@ def boosts(folder, peers, attack=None):
     async def script(swarm):
         first, *_ = await swarm.add(dict.fromkeys(range(peers), slow))
         core, found = first.peer.core, {}
-        await swarm.until(lambda: core.step > 30)
+        await swarm.until(lambda: core.state.step > 30)
         (joiner,) = await swarm.add({9: fast})
         while len(found) < ROUNDS and not core.finished:
             await trio.sleep(0.25)
-            if share := core.plan.share_of(member_name(joiner.me)):
-                found[core.rounds] = share.boost
+            if share := core.planning.assignment.plan.share_of(member_name(joiner.me)):
+                found[core.state.rounds] = share.boost
         return list(found.values())
 
     torch.manual_seed(0)

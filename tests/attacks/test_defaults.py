@@ -137,20 +137,20 @@ def test_a_peer_that_fails_once_works_again(honest):
 def test_a_diverged_peer_discards_its_work_and_takes_the_sound_model(peers):
     async def script(swarm):
         nodes = await swarm.add(dict.fromkeys(range(peers), Machine()))
-        await swarm.until(lambda: nodes[0].peer.core.step == 22)
+        await swarm.until(lambda: nodes[0].peer.core.state.step == 22)
         nodes[0].learner.flat.detach().mul_(-1000)
         await swarm.finish(nodes)
         return nodes
 
     nodes = simulate(replace(EARLIER, table=replace(EARLIER.table, peers_to_start=peers)), script)
-    assert [node.peer.core.rollbacks for node in nodes] == [1] + [0] * (peers - 1)
+    assert [node.peer.core.state.rollbacks for node in nodes] == [1] + [0] * (peers - 1)
     assert_one_model(nodes, below=0.6)
 
 
 def test_a_minority_cannot_reject_a_mean_or_suspend_anybody():
     nodes, _, named = attacked(EARLIER, ATTACKS["false_votes"], honest=3, malicious=2)
     assert not named
-    assert [node.peer.core.rounds for node in nodes] == [20] * 3
+    assert [node.peer.core.state.rounds for node in nodes] == [20] * 3
 
 
 def test_members_without_the_votes_service_delay_nobody():
@@ -194,7 +194,7 @@ def test_subtle_attackers_are_named_and_use_little_of_the_budget(tmp_path, name)
 def test_a_ruined_model_of_the_only_other_peer_is_not_adopted(tmp_path):
     async def script(swarm):
         sound, other = await swarm.add(dict.fromkeys(range(2), Machine()))
-        await swarm.until(lambda: sound.peer.core.rounds > 5)
+        await swarm.until(lambda: sound.peer.core.state.rounds > 5)
         other.peer.contacts_found(())  # it continues alone, and so gets ahead
         other.learner.idles = True
         other.replica.outer.parameters.normal_(std=0.3)
@@ -225,7 +225,7 @@ def test_unequal_machines_latecomers_and_other_texts_keep_their_say(tmp_path, ki
 
     async def script(swarm):
         first, *_ = await swarm.add(dict(enumerate(machines[:3])))
-        await swarm.until(lambda: first.peer.core.step > run.training.steps / 5)
+        await swarm.until(lambda: first.peer.core.state.step > run.training.steps / 5)
         await swarm.add(dict(enumerate(machines[3:], 3)))
         while not first.peer.finished:
             await trio.sleep(0.1)

@@ -16,8 +16,8 @@ from murmura.node.monitoring.status import build_status
 from murmura.node.monitoring.terminal import end_lines, progress_line
 from murmura.node.run.file import read_run_file
 from murmura.protocols.collective import planner
+from murmura.protocols.collective.adaptive.local_work import LocalWork
 from murmura.protocols.collective.plan import Standby, to_bytes
-from murmura.protocols.collective.workload import Workload
 from murmura.swarm.collective.peer import CollectivePeer
 from murmura.swarm.collective.replica import history
 from murmura.swarm.collective.replica import replica as replica
@@ -64,8 +64,8 @@ def steps(monkeypatch):
     steps = Steps()
     train, timed_step, timed_round = (
         CollectivePeer._train,
-        Workload.timed_step,
-        Workload.timed_round,
+        LocalWork.timed_step,
+        LocalWork.timed_round,
     )
 
     async def recorded(peer, wanted):
@@ -76,9 +76,9 @@ def steps(monkeypatch):
 
     monkeypatch.setattr(CollectivePeer, "_train", recorded)
     monkeypatch.setattr(
-        Workload, "timed_step", lambda w, n, *_: timed_step(w, n, steps.sample_s * n, 0.0)
+        LocalWork, "timed_step", lambda w, n, *_: timed_step(w, n, steps.sample_s * n, 0.0)
     )
-    monkeypatch.setattr(Workload, "timed_round", lambda w, _: timed_round(w, steps.link_s))
+    monkeypatch.setattr(LocalWork, "timed_round", lambda w, _: timed_round(w, steps.link_s))
     monkeypatch.setattr(planner, "STANDBY_GAIN", 10.0)  # these runs are too short to gain much
     return steps
 

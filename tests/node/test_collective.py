@@ -160,7 +160,9 @@ def test_the_start_waits_for_a_member_that_is_still_loading(tmp_path, monkeypatc
     async def script(world):
         services = await pair(world, run_file)
         await until(services[0], lambda _: len(modes) == 2 and modes[0]._peer and modes[0]._claims)
-        await until(services[0], lambda _: modes[0]._peer.core.ready)  # either node may load first
+        await until(
+            services[0], lambda _: modes[0]._peer.core.state.ready
+        )  # either node may load first
         await trio.sleep(2.0)
         waiting = modes[0].progress()
         assert (waiting.step, waiting.waiting_for) == (0, "1 more peer before starting")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any
 
 import trio
@@ -18,40 +18,30 @@ from murmura.protocols.collective.events import (
     TrainStep,
 )
 from murmura.protocols.collective.plan import report_of
+from murmura.protocols.collective.policies import Planning
 from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.core import Trained
 from murmura.protocols.ids import PeerID
-from murmura.swarm.averaging.all_reduce import Averager
+from murmura.protocols.run import RunSpec
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.replica.rounds import Mean
 from murmura.swarm.learner.model import TrainedBatch
-from murmura.swarm.mode import Progress, RunContext
+from murmura.swarm.mode import Progress
 
 
 class Workload(ABC):
-    """Decides what a local step trains, and how much an update and its samples count.
+    """Decides what a local step trains, and how much an update and its samples count."""
 
-    Args:
-      options: those of the core that do not depend on the workload.
-    """
-
-    core: Collective
     awaits_votes = False
     """Whether the next step waits briefly for a mean that is being tested."""
     drops_absent = False
     """Whether its core stops waiting for members that have missed rounds."""
 
-    def __init__(
-        self, context: RunContext, replica: Replica, averager: Averager, options: Mapping[str, Any]
-    ) -> None:
-        self._run = context.run
+    def __init__(self, run: RunSpec, replica: Replica, core: Collective[Planning]) -> None:
+        self._run = run
         self._replica = replica
-        self._averager = averager
+        self.core = core
         self._evaluated_at = replica.step
-        self.core = self._new_core(context.me, options)
-
-    @abstractmethod
-    def _new_core(self, me: PeerID, options: Mapping[str, Any]) -> Collective: ...
 
     @abstractmethod
     def train(self, wanted: TrainStep) -> TrainedBatch:
@@ -82,7 +72,7 @@ class Workload(ABC):
 
     def samples(self, wanted: BeginRound) -> float:
         """Count the samples in our update of a `described` round."""
-        steps = self.core.fragments[wanted.fragment].submitted
+        steps = self.core.state.fragments[wanted.fragment].submitted
         return report_of(wanted.note).samples if wanted.note else steps * self._run.training.batch
 
     def is_evaluation_due(self) -> bool:

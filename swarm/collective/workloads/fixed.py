@@ -4,32 +4,37 @@ from __future__ import annotations
 
 import functools
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
 
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective import claims
-from murmura.protocols.collective.collective import Collective
 from murmura.protocols.collective.events import BeginRound, TrainStep
+from murmura.protocols.collective.fixed import fixed_collective
 from murmura.protocols.collective.fragments import Schedule
 from murmura.protocols.collective.plan import Report, report_of, to_bytes
+from murmura.protocols.collective.state import PeerOptions
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.quota import Quota
+from murmura.swarm.averaging.all_reduce import Averager
+from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.replica.rounds import Mean
 from murmura.swarm.collective.workloads.base import Workload
 from murmura.swarm.learner.model import TrainedBatch
+from murmura.swarm.mode import RunContext
 
 
 class FixedWorkload(Workload):
     """Each step is a batch of `training.batch` samples."""
 
-    def _new_core(self, me: PeerID, options: Mapping[str, Any]) -> Collective:
-        spec = self._replica.spec
-        schedule = Schedule(
-            len(self._replica.fragments), spec.local_steps, self._run.training.steps
+    def __init__(
+        self, context: RunContext, replica: Replica, averager: Averager, options: PeerOptions
+    ) -> None:
+        run = context.run
+        schedule = Schedule(len(replica.fragments), replica.spec.local_steps, run.training.steps)
+        super().__init__(
+            run, replica, fixed_collective(context.me, replica.spec, schedule, options)
         )
-        return Collective(me, spec, schedule, **options)
 
     def train(self, wanted: TrainStep) -> TrainedBatch:
         started_s = time.perf_counter()
@@ -44,20 +49,27 @@ class FixedWorkload(Workload):
         return {peer: steps * self._run.training.batch for peer, steps in mean.weights.items()}
 
     def _steps_in(self, wanted: BeginRound) -> int:
-        since = max(self.core.fragments[wanted.fragment].version, self._run.first_step)
+        since = max(self.core.state.fragments[wanted.fragment].version, self._run.first_step)
         return max(self._replica.spec.local_steps, wanted.version - since)
 
 
 class QuotaWorkload(FixedWorkload):
     """For a member's own data. Batch sizes differ, so each update reports its samples."""
 
-    def __init__(self, quota: Quota, *arguments: Any) -> None:
-        super().__init__(*arguments)
+    def __init__(
+        self,
+        quota: Quota,
+        context: RunContext,
+        replica: Replica,
+        averager: Averager,
+        options: PeerOptions,
+    ) -> None:
+        super().__init__(context, replica, averager, options)
         self._quota = quota
 
     def described(self, wanted: BeginRound) -> BeginRound:
-        steps = self.core.fragments[wanted.fragment].submitted
-        report = Report(samples=len(self._quota.positions(self.core.step - steps, steps)))
+        steps = self.core.state.fragments[wanted.fragment].submitted
+        report = Report(samples=len(self._quota.positions(self.core.state.step - steps, steps)))
         return replace(wanted, weight=wanted.weight * self._quota.weight, note=to_bytes(report))
 
     def claim_bound(self, wanted: BeginRound) -> Callable[[Member], claims.Claim]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
@@ -12,6 +12,8 @@ import trio
 
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective import claims
+from murmura.protocols.collective.adaptive.planning import AdaptivePlanning, adaptive_collective
+from murmura.protocols.collective.collective import Collective
 from murmura.protocols.collective.events import (
     BeginRound,
     CollectiveEvent,
@@ -23,11 +25,13 @@ from murmura.protocols.collective.events import (
 )
 from murmura.protocols.collective.plan import Plan
 from murmura.protocols.collective.planner import accepted_samples
-from murmura.protocols.collective.reserve import SampledCollective
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.collective.spot_checks import SpotCheck
+from murmura.protocols.collective.state import PeerOptions
 from murmura.protocols.core import Trained
 from murmura.protocols.ids import PeerID
+from murmura.swarm.averaging.all_reduce import Averager
+from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.replica.rounds import Mean
 from murmura.swarm.collective.workloads.base import Workload
 from murmura.swarm.collective.workloads.prefetch import Prefetch
@@ -43,45 +47,47 @@ _STILL: Final = "the working members, which are offline or have stopped training
 class PlannedWorkload(Workload):
     """Trains the samples that each round's plan assigns, and measures the speeds for the next."""
 
-    core: SampledCollective
+    core: Collective[AdaptivePlanning]
     awaits_votes = drops_absent = True
 
-    def __init__(self, context: RunContext, *arguments: Any) -> None:
-        self._is_streamed = context.feed is not None
-        super().__init__(context, *arguments)
-        self._prefetch = context.feed and Prefetch(context.feed, self.core, self._run)
-        self._throughput = Throughput(self.core.budget.batch, self._run.training.evaluate_every)
-        self._plan = self.core.plan
+    def __init__(
+        self, context: RunContext, replica: Replica, averager: Averager, options: PeerOptions
+    ) -> None:
+        run = context.run
+        core = adaptive_collective(
+            context.me,
+            replica.spec,
+            budget_of(run),
+            options,
+            first_step=run.first_step,
+            is_streamed=run.data.is_streamed,
+        )
+        super().__init__(run, replica, core)
+        self._averager = averager
+        self._assignment = core.planning.assignment
+        self._roster = core.planning.roster
+        self._prefetch = Prefetch(context.source, core, run) if run.data.is_streamed else None
+        self._throughput = Throughput(
+            self._assignment.budget.batch, self._run.training.evaluate_every
+        )
+        self._plan = self._assignment.plan
         """The plan before the latest event."""
         self._group_evaluates = self._was_shared = False
 
-    def _new_core(self, me: PeerID, options: Mapping[str, Any]) -> SampledCollective:
-        run = self._run
-        spec = self._replica.spec
-        return SampledCollective(
-            me,
-            spec,
-            budget_of(run),
-            first_step=run.first_step,
-            is_streamed=self._is_streamed,
-            **options,
-        )
-
     def annotate(self, progress: Progress) -> Progress:
         """Add the run's speed, the speedup and any standby to a progress report."""
-        core = self.core
         recent = self._throughput.recent
         progress = replace(
             progress,
-            steps_per_second=recent / core.budget.batch if recent else None,
-            speedup=self._overall_speedup if core.finished else self._recent_speedup,
+            steps_per_second=recent / self._assignment.budget.batch if recent else None,
+            speedup=self._overall_speedup if self.core.finished else self._recent_speedup,
         )
-        if core.lacks_data:
+        if self._assignment.lacks_data:
             return replace(progress, samples_per_second=None, waiting_for=NEXT_SHARDS)
-        if core.stands_still and (core.in_reserve or core.is_outside):
-            role = "standby" if core.in_reserve else progress.role
+        if self._roster.stands_still and (self._roster.in_reserve or self._assignment.is_outside):
+            role = "standby" if self._roster.in_reserve else progress.role
             return replace(progress, role=role, samples_per_second=None, waiting_for=_STILL)
-        if core.in_reserve:
+        if self._roster.in_reserve:
             return replace(
                 progress,
                 in_run=True,
@@ -90,43 +96,44 @@ class PlannedWorkload(Workload):
                 resting=True,
                 waiting_for="a seat in the group (on standby: the run has more peers than `group_max`)",
             )
-        if until := core.standby_until:
-            what = "the final model" if until >= core.budget.steps else f"step {until:,}"
+        if until := self._roster.standby_until:
+            what = (
+                "the final model" if until >= self._assignment.budget.steps else f"step {until:,}"
+            )
             return replace(
                 progress,
                 role="standby",
-                step=min(core.run_step, core.budget.steps - 1),
+                step=min(self._roster.run_step, self._assignment.budget.steps - 1),
                 samples_per_second=None,
                 resting=True,
                 waiting_for=f"{what} (on standby: averaging with this machine costs more time than it saves)",
             )
-        if core.is_outside and not progress.waiting_for:
+        if self._assignment.is_outside and not progress.waiting_for:
             return replace(progress, resting=True, waiting_for="the next round, to start training")
         return progress
 
     def detail(self) -> dict[str, Any]:
-        core = self.core
-        plan = self.core.plan
-        share = None if core.finished else core.share
+        plan = self._assignment.plan
+        share = None if self.core.finished else self._assignment.share
         return {
-            "run_samples": core.budget.samples,
+            "run_samples": self._assignment.budget.samples,
             "run_samples_done": plan.done,
             "run_samples_per_second": self._throughput.recent,
-            "alone_samples_per_second": self._throughput.alone(core.workload.cost),
+            "alone_samples_per_second": self._throughput.alone(self._assignment.work.cost),
             "local_batch": share.batch if share else None,
             "local_steps": -(-share.target // share.batch) if share else None,
             "round_seconds": round(plan.round_s, 3) if share else None,
-            "standby_until_step": core.standby_until or None,
+            "standby_until_step": self._roster.standby_until or None,
         }
 
     @property
     def _is_shared(self) -> bool:
-        return len(self.core.plan.shares) > 1 or self.core.is_outside
+        return len(self._assignment.plan.shares) > 1 or self._assignment.is_outside
 
     @property
     def _recent_speedup(self) -> float | None:
         rate = self._throughput.recent
-        alone = self._throughput.alone(self.core.workload.cost)
+        alone = self._throughput.alone(self._assignment.work.cost)
         if not (rate and alone):
             return None
         return round(min(rate / alone, self._capacity), 2) if self._is_shared else 1.0
@@ -135,7 +142,7 @@ class PlannedWorkload(Workload):
     def _overall_speedup(self) -> float | None:
         """Neither the last steps nor the members of the last round stand for the whole run."""
         rate = self._throughput.overall
-        alone = self._throughput.alone_overall(self.core.workload.cost)
+        alone = self._throughput.alone_overall(self._assignment.work.cost)
         if not (rate and alone):
             return None
         return round(rate / alone, 2) if self._was_shared else 1.0
@@ -143,27 +150,30 @@ class PlannedWorkload(Workload):
     @property
     def _capacity(self) -> float:
         """The members' combined speed over ours. A speedup beyond it would be a measuring error."""
-        own = self.core.share
-        shares = self.core.plan.shares
+        own = self._assignment.share
+        shares = self._assignment.plan.shares
         if own is None or not all(share.sample_s for share in shares) or len(shares) < 2:
             return math.inf
         return sum(own.sample_s / share.sample_s for share in shares)
 
     def observe(self, event: CollectiveEvent) -> None:
-        core = self.core
-        plan = self.core.plan
+        plan = self._assignment.plan
         before = self._plan
-        self._plan = self.core.plan
+        self._plan = self._assignment.plan
         if isinstance(event, StateAdopted) and event.finite:
             self._throughput.jumped()
         if isinstance(event, MeanApplied):
             self._group_evaluates = self._evaluates_between(before, plan)
         if not isinstance(event, Trained):
-            self._averager.expect(core.gathering)
+            self._averager.expect(self.core.planning.gathering)
             if self._prefetch:
                 self._prefetch.follow()
-        if isinstance(event, MeanApplied) or core.standby_until:
-            done = core.run_step * core.budget.batch if core.standby_until else plan.done
+        if isinstance(event, MeanApplied) or self._roster.standby_until:
+            done = (
+                self._roster.run_step * self._assignment.budget.batch
+                if self._roster.standby_until
+                else plan.done
+            )
             self._throughput.advanced(event.now_s, done, len(plan.shares))
             self._was_shared |= self._is_shared
 
@@ -190,17 +200,19 @@ class PlannedWorkload(Workload):
         return TimedStep(trio.current_time(), trained.finite, samples, gradient_s, overhead_s)
 
     def claim_bound(self, wanted: BeginRound) -> Callable[[Member], claims.Claim]:
-        return functools.partial(claims.by_plan, self.core.plan)
+        return functools.partial(claims.by_plan, self._assignment.plan)
 
     def accepted_samples(self, mean: Mean) -> dict[PeerID, float]:
-        return accepted_samples(self.core.plan, mean.weights)
+        return accepted_samples(self._assignment.plan, mean.weights)
 
     def _evaluates_between(self, before: Plan, plan: Plan) -> bool:
         """A group evaluates after the same round, so that its members do not wait for each other.
 
         It does so when it has grown, and at an interval that keeps the cost in proportion.
         """
-        interval = self._run.training.evaluate_every * self.core.budget.batch * len(plan.shares)
+        interval = (
+            self._run.training.evaluate_every * self._assignment.budget.batch * len(plan.shares)
+        )
         has_grown = 0 < len(before.shares) < len(plan.shares)
         return bool(interval) and (has_grown or plan.done // interval > before.done // interval)
 
@@ -211,4 +223,4 @@ class PlannedWorkload(Workload):
 
     def evaluated(self, seconds: float) -> None:
         self._throughput.evaluated(seconds)
-        self.core.allow_delay(seconds + SAMPLE_SECONDS_MAX)
+        self._assignment.grace_s = seconds + SAMPLE_SECONDS_MAX

@@ -7,7 +7,6 @@ from collections import Counter
 
 import pytest
 
-from murmura.protocols.collective.collective import Collective
 from murmura.protocols.collective.events import (
     AskStatus,
     BeginRound,
@@ -16,10 +15,12 @@ from murmura.protocols.collective.events import (
     StateFailed,
     StatusAnswered,
 )
+from murmura.protocols.collective.fixed import fixed_collective
 from murmura.protocols.collective.fragments import Schedule
 from murmura.protocols.collective.messages import PeerStatus, RoundBegins
 from murmura.protocols.collective.rounds import FIRST_HASH, Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.collective.state import PeerOptions
 from murmura.protocols.core import ContactsFound, Received, Tick, Trained
 from murmura.protocols.ids import PeerID
 from tests.sim.collective.world import Node, World, peer
@@ -27,7 +28,7 @@ from tests.sim.collective.world import Node, World, peer
 
 def hashes(world: World) -> set[tuple[bytes, ...]]:
     """Return the outer states that there are: one, where all agree."""
-    return {tuple(f.lineage_hash for f in node.core.fragments) for node in present(world)}
+    return {tuple(f.lineage_hash for f in node.core.state.fragments) for node in present(world)}
 
 
 def present(world: World) -> list[Node]:
@@ -63,7 +64,7 @@ def test_every_step_of_every_peer_is_averaged_once(spec: CollectiveSpec, peers: 
     assert all(node.core.finished for node in present(world))
     assert len(hashes(world)) == 1
     assert work(world) == Counter({peer(i): 103 for i in range(peers)})
-    assert not any(node.core.missed for node in present(world))
+    assert not any(node.core.state.missed for node in present(world))
 
 
 def test_each_fragment_is_averaged_at_its_own_steps() -> None:
@@ -77,7 +78,7 @@ def test_a_missed_round_changes_nothing_and_its_work_goes_into_the_next() -> Non
     world = started(SPECS[0], peers=3, steps=50)
     world.missing = lambda who, fragment, version: version == 20
     world.run(300.0)
-    assert all(node.core.missed == 1 for node in present(world))
+    assert all(node.core.state.missed == 1 for node in present(world))
     assert [b.weight for b in world.nodes[peer(1)].begun] == [10, 10, 20, 10, 10]
     assert work(world) == Counter({peer(i): 50 for i in range(3)})
 
@@ -86,8 +87,8 @@ def test_who_alone_misses_a_round_takes_over_the_others_state_and_loses_no_work(
     world = started(SPECS[1], peers=4, steps=60)
     world.missing = lambda who, fragment, version: who == peer(2) and version == 26
     world.run(300.0)
-    assert world.nodes[peer(2)].core.missed == 1
-    assert world.nodes[peer(2)].core.progress.adoptions == 1
+    assert world.nodes[peer(2)].core.state.missed == 1
+    assert world.nodes[peer(2)].core.state.progress.adoptions == 1
     assert len(hashes(world)) == 1
     assert work(world) == Counter({peer(i): 60 for i in range(4)})
     assert world.nodes[peer(2)].work[1][peer(2)] == 60
@@ -100,9 +101,9 @@ def test_who_misses_a_round_leads_the_others_past_none_that_they_need() -> None:
         node.exchange_s = 0.05
     world.missing = lambda who, fragment, version: who == peer(2) and version in (40, 400)
     world.run(100.0)
-    assert world.nodes[peer(2)].core.missed >= 2
+    assert world.nodes[peer(2)].core.state.missed >= 2
     assert all(
-        node.core.rounds >= 90 for node in present(world) if node is not world.nodes[peer(2)]
+        node.core.state.rounds >= 90 for node in present(world) if node is not world.nodes[peer(2)]
     )
     assert len(hashes(world)) == 1
 
@@ -126,7 +127,7 @@ def test_steps_that_count_in_a_round_that_was_missed_are_not_handed_in_again() -
     world.misses_the_end = True
     world.run(300.0)
     missed = world.nodes[peer(2)]
-    assert (missed.core.missed, missed.counted) == (1, 1)
+    assert (missed.core.state.missed, missed.counted) == (1, 1)
     assert len(hashes(world)) == 1
     assert [work[peer(2)] for work in missed.work] == [60, 60, 60]
 
@@ -136,8 +137,8 @@ def test_a_peer_three_times_slower_takes_part_in_every_round_with_what_it_has() 
     world.run(400.0)
     slow = world.nodes[peer(2)]
     assert slow.core.finished
-    assert slow.core.joined_early >= 9
-    assert slow.core.missed == 0
+    assert slow.core.state.joined_early >= 9
+    assert slow.core.state.missed == 0
     assert 30 <= slow.trained <= 45
     assert work(world) == Counter({peer(0): 100, peer(1): 100, peer(2): slow.trained})
     assert world.now_s >= 100
@@ -149,9 +150,9 @@ def test_a_peer_that_has_trained_too_little_joins_as_soon_as_it_has_enough() -> 
     core = world.nodes[peer(0)].core
     world.feed(peer(0), Received(world.now_s, peer(1), RoundBegins(0, 10, FIRST_HASH)))
     world.run(2.5)
-    assert (core.step, core.joined_early) == (2, 0)
+    assert (core.state.step, core.state.joined_early) == (2, 0)
     world.run(3.1)
-    assert (core.step, core.joined_early) == (10, 1), "a quarter of the local steps"
+    assert (core.state.step, core.state.joined_early) == (10, 1), "a quarter of the local steps"
     assert world.nodes[peer(0)].begun[0].weight == 3
 
 
@@ -162,7 +163,7 @@ def test_only_members_call_and_only_to_the_round_that_is_next() -> None:
     world.feed(peer(0), Received(world.now_s, peer(1), RoundBegins(0, 500, FIRST_HASH)))
     world.feed(peer(0), Received(world.now_s, peer(9), RoundBegins(0, 10, FIRST_HASH)))
     world.run(5.5)
-    assert core.step == 5
+    assert core.state.step == 5
     world.feed(peer(0), Received(world.now_s, peer(1), RoundBegins(7, 10, FIRST_HASH)))
     assert world.nodes[peer(0)].blamed == [peer(1)]
 
@@ -174,7 +175,7 @@ def test_who_was_not_there_at_a_rounds_step_joins_it_later() -> None:
     world.feed(peer(0), Received(world.now_s, peer(1), RoundBegins(0, 3, FIRST_HASH)))
     world.run(6.1)
     assert [(begun.version, begun.weight) for begun in world.nodes[peer(0)].begun] == [(3, 6)]
-    assert core.step == 6
+    assert core.state.step == 6
 
 
 def test_a_late_peer_begins_with_the_outer_state_and_is_in_the_next_rounds() -> None:
@@ -182,8 +183,8 @@ def test_a_late_peer_begins_with_the_outer_state_and_is_in_the_next_rounds() -> 
     world.run(44.0)
     late = world.add(2)
     world.run(50.0)
-    assert late.core.ready
-    assert late.core.step >= 44
+    assert late.core.state.ready
+    assert late.core.state.step >= 44
     world.run(300.0)
     assert len(hashes(world)) == 1
     assert 50 <= late.trained <= 57
@@ -197,7 +198,7 @@ def test_a_peer_that_dies_costs_its_own_steps_and_no_round() -> None:
     world.run(37.5)
     world.kill(2)
     world.run(300.0)
-    assert not any(node.core.missed for node in present(world))
+    assert not any(node.core.state.missed for node in present(world))
     assert work(world)[peer(2)] == 33
     assert work(world)[peer(0)] == work(world)[peer(1)] == 80
 
@@ -210,7 +211,7 @@ def test_means_that_are_late_hold_up_one_peer_later_than_another() -> None:
     world.run(200.0)
     assert len(hashes(world)) == 1
     assert work(world) == Counter({peer(0): 60, peer(1): 60})
-    assert slow.core.missed == 0
+    assert slow.core.state.missed == 0
 
 
 def test_training_waits_when_a_mean_does_not_come() -> None:
@@ -218,7 +219,7 @@ def test_training_waits_when_a_mean_does_not_come() -> None:
     first = world.add(0, founds=True, exchange_s=1000.0)
     world.add(1, exchange_s=1000.0)
     world.run(100.0)
-    assert first.core.step == 12
+    assert first.core.state.step == 12
     assert first.core.waiting_for_mean
 
 
@@ -234,7 +235,9 @@ def test_two_sides_that_averaged_apart_become_one() -> None:
     world.run(600.0)
     assert len(hashes(world)) == 1
     assert all(node.core.finished for node in present(world))
-    adopted = {number: world.nodes[peer(number)].core.progress.adoptions for number in range(5)}
+    adopted = {
+        number: world.nodes[peer(number)].core.state.progress.adoptions for number in range(5)
+    }
     assert {number for number, count in adopted.items() if count} == {0, 1}, "the smaller side"
 
 
@@ -252,13 +255,13 @@ def test_who_was_alone_for_a_while_follows_the_others() -> None:
 
 
 def test_a_peer_that_has_missed_a_round_joins_a_final_round_that_waits_for_it() -> None:
-    core = Collective(
-        *(peer(0), CollectiveSpec(local_steps=10), Schedule(1, 10, 20)),
-        rng=random.Random(0),
-        founds=False,
-        kept=True,
-        step=20,
-        fragments=[Fragment(trained=20)],
+    core = fixed_collective(
+        peer(0),
+        CollectiveSpec(local_steps=10),
+        Schedule(1, 10, 20),
+        PeerOptions(
+            rng=random.Random(0), founds=False, kept=True, step=20, fragments=[Fragment(trained=20)]
+        ),
     )
     core.handle(ContactsFound(0.0, (peer(1),)))
     core.handle(RoundBegun(0.0, 0, finite=True))
@@ -284,14 +287,11 @@ def test_work_that_missed_the_last_round_is_averaged_with_those_who_have_none_le
 @pytest.mark.parametrize(("trained", "over"), [(0, True), (3, False)])
 def test_a_run_that_was_over_is_over_as_soon_as_one_peer_is_back(trained: int, over: bool) -> None:
     fragment = Fragment(20, (b"b" * 16, b"a" * 16), trained=trained)
-    core = Collective(
+    core = fixed_collective(
         peer(0),
         SPECS[0],
         Schedule(1, 10, 20),
-        rng=random.Random(1),
-        kept=True,
-        step=20,
-        fragments=[fragment],
+        PeerOptions(rng=random.Random(1), kept=True, step=20, fragments=[fragment]),
     )
     core.start(0.0)
     assert (core.finished, core.starting) == (over, not over)
@@ -304,7 +304,7 @@ def test_everybody_goes_on_from_what_was_kept() -> None:
         world.add(number, step=fragment.version, fragments=[fragment])
     world.run(300.0)
     assert len(hashes(world)) == 1
-    assert world.nodes[peer(1)].core.progress.adoptions == 1
+    assert world.nodes[peer(1)].core.state.progress.adoptions == 1
     assert all(node.core.finished for node in present(world))
 
 
@@ -316,7 +316,7 @@ def test_a_model_that_has_become_useless_goes_back_to_the_outer_parameters() -> 
     world.run(16.0)
     bad.not_finite = False
     world.run(300.0)
-    assert bad.core.rollbacks == 1
+    assert bad.core.state.rollbacks == 1
     assert work(world)[peer(0)] == 60
     assert work(world)[peer(1)] < 60
 
@@ -346,7 +346,7 @@ def test_nobody_trains_before_there_are_enough() -> None:
 def test_a_single_liar_moves_nobody() -> None:
     world = started(SPECS[0], peers=4, steps=60)
     world.run(15.0)
-    liar = world.nodes[peer(3)].core
+    liar = world.nodes[peer(3)].core.state
     liar.step = 10**6
     liar.fragments[0].hashes = (b"x" * 16, *liar.fragments[0].hashes)
     liar.fragments[0].version = 10**6
@@ -355,22 +355,21 @@ def test_a_single_liar_moves_nobody() -> None:
     world.run(300.0)
     honest = [world.nodes[peer(i)] for i in range(3)]
     assert all(node.core.finished for node in honest)
-    assert all(b"x" * 16 not in node.core.fragments[0].hashes for node in honest)
+    assert all(b"x" * 16 not in node.core.state.fragments[0].hashes for node in honest)
 
 
 def test_who_has_trained_for_long_without_a_round_counts_as_much_as_anybody_may() -> None:
-    core = Collective(
+    core = fixed_collective(
         peer(0),
         CollectiveSpec(local_steps=1 << 20),
         Schedule(1, 1 << 20, 1 << 21),
-        rng=random.Random(0),
-        founds=True,
+        PeerOptions(rng=random.Random(0), founds=True),
     )
     core.start(0.0)
-    core.step = core.fragments[0].trained = (1 << 20) - 1
+    core.state.step = core.state.fragments[0].trained = (1 << 20) - 1
     effects = core.handle(Trained(1.0, finite=True))
     (begun,) = [e for e in effects if isinstance(e, BeginRound)]
-    assert 1e5 < begun.weight <= core._spec.averaging.weight_max
+    assert 1e5 < begun.weight <= core.state.spec.averaging.weight_max
 
 
 @pytest.mark.parametrize("last_s", [0.4, 1.3, 6.0])
@@ -383,8 +382,8 @@ def test_friends_who_stop_together_end_with_one_model(last_s: float, after_s: fl
         world.stop(number)
     world.run(after_s + 60.0)
     assert all(node.stopped and node.left for node in world.nodes.values())
-    assert len({node.core.fragments[0].lineage_hash for node in world.nodes.values()}) == 1
-    assert not any(node.core.fragments[0].trained for node in world.nodes.values())
+    assert len({node.core.state.fragments[0].lineage_hash for node in world.nodes.values()}) == 1
+    assert not any(node.core.state.fragments[0].trained for node in world.nodes.values())
 
 
 @pytest.mark.parametrize("spec", SPECS)
@@ -410,7 +409,7 @@ def test_who_stops_alone_keeps_what_it_has_trained_since_the_last_average() -> N
     world.run(97.0)
     core = world.nodes[peer(1)].core
     assert world.nodes[peer(1)].left
-    assert core.fragments[0].trained > 0
+    assert core.state.fragments[0].trained > 0
 
 
 @pytest.mark.parametrize("spec", SPECS)
@@ -421,7 +420,7 @@ def test_a_peer_that_returns_after_the_end_leaves_the_final_model_unchanged(spec
     world.run(left_s)
     world.kill(0)
     world.run(200.0)
-    final, before = hashes(world), world.nodes[peer(0)].core
+    final, before = hashes(world), world.nodes[peer(0)].core.state
     kept = [Fragment(f.version, f.hashes, trained=f.trained) for f in before.fragments]
     assert any(fragment.trained for fragment in kept)
     world.apart = lambda one, other: one != other
@@ -441,9 +440,9 @@ def test_a_diverged_run_halts_instead_of_using_up_its_steps():
         node.not_finite = True
     world.run(1000.0)
     for node in world.nodes.values():
-        assert node.core.divergence.halted
+        assert node.core.state.divergence.halted
         assert not node.core.finished
-        assert node.core.step < 30
+        assert node.core.state.step < 30
 
 
 @pytest.mark.parametrize("recovers", [True, False])
@@ -467,7 +466,7 @@ def test_a_peer_that_fails_to_fetch_the_final_model_trains_the_remaining_steps(k
     kept = [Fragment(kept_steps, (b"a" * 16,))] if kept_steps else None
     late = world.add(1, step=kept_steps, fragments=kept)
     world.run(100.2)
-    assert late.core.progress.is_behind
+    assert late.core.state.progress.is_behind
     world.kill(0)
     world.run(400.0)
     assert late.core.finished
@@ -476,16 +475,13 @@ def test_a_peer_that_fails_to_fetch_the_final_model_trains_the_remaining_steps(k
 
 def test_a_peer_without_data_finishes_although_it_was_called_to_the_last_round() -> None:
     final = Fragment(version=20, called_to=20)
-    core = Collective(
+    core = fixed_collective(
         peer(0),
         SPECS[0],
         Schedule(1, 10, 20),
-        rng=random.Random(0),
-        has_data=False,
-        step=20,
-        fragments=[final],
+        PeerOptions(rng=random.Random(0), has_data=False, step=20, fragments=[final]),
     )
     core.start(0.0)
     core.handle(Tick(core.wake_at_s))
-    assert core.ready
+    assert core.state.ready
     assert core.finished

@@ -32,7 +32,15 @@ def finish(world):
     took_s = world.now_s
     world.run(took_s + 1000)
     assert all(core.finished for core in cores)
-    assert len({(core.fragments[0].lineage_hash, core.plan) for core in cores}) == 1
+    assert (
+        len(
+            {
+                (core.state.fragments[0].lineage_hash, core.planning.assignment.plan)
+                for core in cores
+            }
+        )
+        == 1
+    )
     assert not any(node.blamed for node in world.nodes.values())
     return took_s
 
@@ -76,12 +84,12 @@ def test_a_peer_on_standby_takes_over_when_the_others_leave():
     world = started(1)
     world.run(20)
     slow = world.add(1, exchange_s=200.0)
-    while not slow.core.standby_until and world.now_s < 2000:
+    while not slow.core.planning.roster.standby_until and world.now_s < 2000:
         world.run(world.now_s + 1)
-    assert slow.core.standby_until
+    assert slow.core.planning.roster.standby_until
     world.kill(0)
     finish(world)
-    assert slow.core.plan.done == SAMPLES
+    assert slow.core.planning.assignment.plan.done == SAMPLES
 
 
 def test_the_work_of_a_killed_peer_is_made_up():
@@ -127,7 +135,7 @@ def test_a_lone_peer_resumes_in_the_middle_of_a_round():
     before = started(1)
     before.run(100.5)
     (node,) = before.nodes.values()
-    old, step = node.core.fragments[0], node.core.step
+    old, step = node.core.state.fragments[0], node.core.state.step
     assert old.trained
     world = World(before.spec, steps=STEPS)
     kept = replace(Fragment(old.version, old.hashes), trained=old.trained, plan=old.plan)
@@ -141,11 +149,11 @@ def test_nobody_waits_for_a_peer_that_left_and_it_can_return_at_once():
     world.run(100)
     staying, leaving = world.nodes.values()
     leaving.step_s = 20.0
-    while staying.core.fragments[0].round != "averaging":
+    while staying.core.state.fragments[0].round != "averaging":
         world.run(world.now_s + 0.1)
     world.drain(1)
     world.run(world.now_s + 2)
-    assert len(staying.core.plan.shares) == 1
+    assert len(staying.core.planning.assignment.plan.shares) == 1
     world.run(world.now_s + 10)
     returned = world.add(1, exchange_s=0.2)
     world.run(world.now_s + 30)
@@ -157,11 +165,11 @@ def test_work_that_was_rolled_back_is_made_up():
     world.run(100.5)
     (node,) = world.nodes.values()
     node.not_finite = True
-    while not node.core.rollbacks:
+    while not node.core.state.rollbacks:
         world.run(world.now_s + 0.5)
     node.not_finite = False
     finish(world)
-    assert len(node.positions) > node.core.plan.done == SAMPLES
+    assert len(node.positions) > node.core.planning.assignment.plan.done == SAMPLES
 
 
 def drawn(seed):
@@ -183,7 +191,7 @@ def test_under_faults_all_end_with_one_state_that_has_the_work(seed):
     world = drawn(seed)
     finish(world)
     last = next(node for node in world.nodes.values() if node.alive)
-    assert last.core.plan.done >= 0.8 * world.budget.samples
+    assert last.core.planning.assignment.plan.done >= 0.8 * world.budget.samples
     for who, samples in last.work[0].items():
         assert samples < len(world.nodes[who].positions) + 1
 
@@ -202,14 +210,14 @@ def test_the_first_round_waits_for_a_step_of_many_minutes():
     world = World(CollectiveSpec(recipe="fine-tuning", peers_to_start=2), steps=20)
     nodes = world.add(0, founds=True, step_s=1000.0), world.add(1, step_s=1600.0)
     world.run(30_000)
-    assert all(node.core.finished and not node.core.missed for node in nodes)
+    assert all(node.core.finished and not node.core.state.missed for node in nodes)
 
 
 @pytest.mark.parametrize("worker_dies", [False, True])
 def test_a_peer_without_a_first_sample_waits_for_a_long_first_step(worker_dies):
     world = World(CollectiveSpec(recipe="fine-tuning", peers_to_start=2), steps=20, batch=1)
     world.add(0, founds=True, step_s=1000.0)
-    idle = world.add(1, step_s=1000.0).core
+    idle = world.add(1, step_s=1000.0).core.state
     world.run(900)
     assert not idle.rounds
     if worker_dies:
@@ -224,9 +232,9 @@ def test_rejected_rounds_are_repeated_and_lose_no_work(seed):
     world.rejects = lambda who, version: random.Random(f"{seed}:{version}").random() < 0.3
     finish(world)
     for node in world.nodes.values():
-        assert node.core.missed
+        assert node.core.state.missed
         assert not any(begun.alone for begun in node.begun)
-        assert node.core.plan.done == len(trained(world)) > 0.97 * 8 * 200
+        assert node.core.planning.assignment.plan.done == len(trained(world)) > 0.97 * 8 * 200
 
 
 def test_a_run_ends_even_if_every_mean_is_rejected():
@@ -239,7 +247,7 @@ def test_a_run_ends_even_if_every_mean_is_rejected():
 def test_equal_peers_on_a_slow_link_share_the_last_rounds_evenly(steps):
     world = started(8, steps, exchange_s=3.0)
     finish(world)
-    assert not any(node.core.missed for node in world.nodes.values())
+    assert not any(node.core.state.missed for node in world.nodes.values())
     counts = [len(node.positions) for node in world.nodes.values()]
     assert max(counts) - min(counts) <= 8  # one global batch
 
@@ -250,10 +258,14 @@ def test_the_last_round_waits_for_the_member_with_the_most_work():
         Share(name=member_name(peer(n)), batch=1, target=100 * n, start=0, count=0, sample_s=1.0)
         for n in range(2)
     )
-    core.fragments[0].plan = replace(core.plan, version=STEPS, shares=(idle, busy), round_s=100.0)
-    assert core.gathering.floor_s > 100
-    core.fragments[0].plan = replace(core.plan, version=STEPS - 1)  # it joins early
-    assert core.gathering.floor_s < 50
+    core.state.fragments[0].plan = replace(
+        core.planning.assignment.plan, version=STEPS, shares=(idle, busy), round_s=100.0
+    )
+    assert core.planning.gathering.floor_s > 100
+    core.state.fragments[0].plan = replace(
+        core.planning.assignment.plan, version=STEPS - 1
+    )  # it joins early
+    assert core.planning.gathering.floor_s < 50
 
 
 def test_a_lone_peer_with_a_slow_outer_step_keeps_training_and_admits_a_joiner_soon():
@@ -262,10 +274,10 @@ def test_a_lone_peer_with_a_slow_outer_step_keeps_training_and_admits_a_joiner_s
     founder.job_s = lambda: 3.0
     world.run(2000)
     assert len(founder.positions) > 0.92 * 8 * 2000
-    rounds = founder.core.rounds
-    while founder.core.rounds == rounds:
+    rounds = founder.core.state.rounds
+    while founder.core.state.rounds == rounds:
         world.run(world.now_s + 1)
-    assert founder.core.plan.round_s > 150
+    assert founder.core.planning.assignment.plan.round_s > 150
     joiner = world.add(9, exchange_s=0.2)
     world.run(world.now_s + 30)
     assert joiner.positions

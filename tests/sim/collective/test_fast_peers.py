@@ -27,8 +27,8 @@ def plans(world):
     while not core.finished:
         assert world.now_s < 1e5
         world.run(world.now_s + 0.5)
-        if core.plan is not plan:
-            yield (plan := core.plan)
+        if core.planning.assignment.plan is not plan:
+            yield (plan := core.planning.assignment.plan)
 
 
 def speed(plan, number=FAST):
@@ -52,8 +52,8 @@ def test_a_fast_peer_gets_its_full_share_within_a_few_rounds(peers, ratio):
     assert not any(plan.standby for plan in seen)
     assert world.now_s < world.budget.samples / ratio + 600
     world.run(world.now_s + 100)
-    assert len({node.core.plan for node in world.nodes.values()}) == 1
-    assert max(node.core.missed for node in world.nodes.values()) <= 1
+    assert len({node.core.planning.assignment.plan for node in world.nodes.values()}) == 1
+    assert max(node.core.state.missed for node in world.nodes.values()) <= 1
 
 
 @pytest.mark.parametrize("lacks", ["the key", "a loss"])
@@ -97,7 +97,7 @@ def test_a_peer_that_stops_training_loses_its_share(peers):
     rounds_until(world, 100)
     fast.win_rate = 0.5
     rounds_until(world, 8)
-    assert world.nodes[peer(0)].core.plan.done < world.budget.samples / 3
+    assert world.nodes[peer(0)].core.planning.assignment.plan.done < world.budget.samples / 3
 
 
 def test_a_fast_peer_that_returns_regains_its_share_step_by_step():

@@ -41,5 +41,6 @@ def test_neither_waits_for_a_round_that_the_other_never_joins(seed):
     assert world.lone_timeouts == 0
     assert all(core.finished for core in present)
     assert (
-        len({tuple(fragment.lineage_hash for fragment in core.fragments) for core in present}) == 1
+        len({tuple(fragment.lineage_hash for fragment in core.state.fragments) for core in present})
+        == 1
     )

@@ -29,13 +29,19 @@ def crowded(seed=0, **keys):
 def seated(world):
     """Return the numbers of the peers that have a share in the newest plan."""
     live = {int.from_bytes(who[4:]): node.core for who, node in world.nodes.items() if node.alive}
-    newest = max((core.plan for core in live.values()), key=lambda plan: plan.version)
-    return [number for number, core in live.items() if core.share and core.plan == newest]
+    newest = max(
+        (core.planning.assignment.plan for core in live.values()), key=lambda plan: plan.version
+    )
+    return [
+        number
+        for number, core in live.items()
+        if core.planning.assignment.share and core.planning.assignment.plan == newest
+    ]
 
 
 def restart(world, number):
     node = world.nodes[peer(number)]
-    old = node.core.fragments[0]
+    old = node.core.state.fragments[0]
     kept = replace(Fragment(old.version, old.hashes), plan=old.plan)
     return world.add(number, exchange_s=0.2, step=old.version, fragments=[kept], work=node.work)
 
@@ -47,7 +53,7 @@ def test_one_full_group_trains_and_the_reserve_fetches_only_the_final_model(peer
     assert [position for position in trained(world) if position >= 8] == list(range(8, 8 * STEPS))
     idle = [node for node in world.nodes.values() if not node.positions]
     assert len(idle) == PEERS - SEATS
-    assert all(node.core.progress.adoptions == 1 and not node.begun for node in idle)
+    assert all(node.core.state.progress.adoptions == 1 and not node.begun for node in idle)
 
 
 def test_vacant_seats_are_filled_until_no_first_member_is_left():
@@ -141,4 +147,4 @@ def test_under_churn_and_partitions_all_end_with_one_state_that_has_the_work(see
     world.missing = lambda who, fragment, version: False
     finish(world)
     last = next(node for node in world.nodes.values() if node.alive)
-    assert last.core.plan.done >= 0.8 * world.budget.samples
+    assert last.core.planning.assignment.plan.done >= 0.8 * world.budget.samples

@@ -84,7 +84,9 @@ def test_all_end_with_one_state_and_no_step_is_in_it_twice(seed: int) -> None:
     world = drawn(seed)
     present = [node for node in world.nodes.values() if node.alive]
     assert all(node.core.finished for node in present)
-    states = {tuple(fragment.lineage_hash for fragment in node.core.fragments) for node in present}
+    states = {
+        tuple(fragment.lineage_hash for fragment in node.core.state.fragments) for node in present
+    }
     assert len(states) == 1
     for node in present:
         for work in node.work:

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from murmura.protocols.collective.data_wait import STALLED_S
+from murmura.protocols.collective.adaptive.data_wait import STALLED_S
 from murmura.protocols.collective.progress import CHECK_S
 from murmura.protocols.collective.settings import CollectiveSpec
 from tests.sim.collective.test_adaptive import SAMPLES, STEPS, finish, trained
@@ -32,14 +32,14 @@ def until(world, condition, seconds=2000):
 def with_standby():
     """Return the world, its working member and the one on standby."""
     world, nodes = streamed(2, exchange_s=300.0)
-    until(world, lambda: any(node.core.standby_until for node in nodes))
-    return world, *sorted(nodes, key=lambda node: node.core.standby_until)
+    until(world, lambda: any(node.core.planning.roster.standby_until for node in nodes))
+    return world, *sorted(nodes, key=lambda node: node.core.planning.roster.standby_until)
 
 
 def assert_all_work_counts_once(world):
     positions = trained(world)
     assert len(set(positions)) == len(positions) == SAMPLES
-    assert all(node.core.plan.done == SAMPLES for node in world.nodes.values())
+    assert all(node.core.planning.assignment.plan.done == SAMPLES for node in world.nodes.values())
 
 
 def test_samples_that_arrive_in_time_change_nothing():
@@ -63,8 +63,8 @@ def test_a_member_without_any_data_delays_nobody_and_gets_the_final_model():
     world, (_, _, unlucky) = streamed(3)
     unlucky.lacks = EVERYTHING
     assert finish(world) < 1.05 * STEPS / 2 + 3
-    assert unlucky.core.progress.adoptions < world.nodes[peer(0)].core.rounds
-    assert not unlucky.core.lacks_data
+    assert unlucky.core.state.progress.adoptions < world.nodes[peer(0)].core.state.rounds
+    assert not unlucky.core.planning.assignment.lacks_data
 
 
 def test_a_member_that_waits_for_data_leaves_at_once():
@@ -83,7 +83,9 @@ def test_a_run_that_nobody_has_data_for_waits_and_then_continues(peers, first):
     for node in nodes:
         node.lacks = EVERYTHING
     world.run(world.now_s + 3000)
-    assert all(node.core.lacks_data and not node.core.finished for node in nodes)
+    assert all(
+        node.core.planning.assignment.lacks_data and not node.core.finished for node in nodes
+    )
     for node in nodes:
         node.lacks = NOTHING
     finish(world)
@@ -93,7 +95,7 @@ def test_a_run_that_nobody_has_data_for_waits_and_then_continues(peers, first):
 @pytest.mark.parametrize("in_last_round", [False, True])
 def test_a_member_on_standby_replaces_one_that_lacks_data(in_last_round):
     world, worker, idle = with_standby()
-    until(world, lambda: worker.core.step >= (STEPS - 4 if in_last_round else STEPS / 2))
+    until(world, lambda: worker.core.state.step >= (STEPS - 4 if in_last_round else STEPS / 2))
     worker.lacks, before = EVERYTHING, len(idle.positions)
     until(world, lambda: len(idle.positions) > before, seconds=STALLED_S + CHECK_S + 10)
     finish(world)
@@ -102,12 +104,12 @@ def test_a_member_on_standby_replaces_one_that_lacks_data(in_last_round):
 
 def test_a_member_on_standby_replaces_one_whose_step_never_ends():
     world, worker, idle = with_standby()
-    until(world, lambda: worker.core.step >= STEPS / 2)
-    assert idle.core.standby_until
+    until(world, lambda: worker.core.state.step >= STEPS / 2)
+    assert idle.core.planning.roster.standby_until
     worker.step_s = 1e9
-    until(world, lambda: idle.core.stands_still, seconds=600)
+    until(world, lambda: idle.core.planning.roster.stands_still, seconds=600)
     until(world, lambda: idle.core.finished)
-    assert idle.core.plan.done == SAMPLES
+    assert idle.core.planning.assignment.plan.done == SAMPLES
     assert len(idle.positions) < 0.6 * SAMPLES
 
 
@@ -127,11 +129,11 @@ def test_the_reserve_knows_whether_the_run_stands_still():
         node.step_s = 4.0
     for _ in range(15):
         world.run(world.now_s + 60)
-        assert not any(node.core.stands_still for node in nodes)
+        assert not any(node.core.planning.roster.stands_still for node in nodes)
     for number in seated(world):
         world.kill(number)
     world.run(world.now_s + 600)
-    assert all(node.core.stands_still for node in nodes if node.alive)
+    assert all(node.core.planning.roster.stands_still for node in nodes if node.alive)
 
 
 @pytest.mark.parametrize("seed", [0, 4, 68])
@@ -144,7 +146,9 @@ def test_shards_that_come_and_go_end_in_one_model(seed):
         rng.choice(nodes).lacks = rng.choice((EVERYTHING, NOTHING, range(first, first + 1000)))
     rng.choice(nodes).lacks = NOTHING
     finish(world)
-    assert nodes[0].core.plan.done >= 7 / 8 * SAMPLES  # a last round is not made up for
+    assert (
+        nodes[0].core.planning.assignment.plan.done >= 7 / 8 * SAMPLES
+    )  # a last round is not made up for
 
 
 @pytest.mark.parametrize("recipe", ["", "pretraining"])
@@ -159,7 +163,7 @@ def test_newcomers_wait_for_the_model_of_a_run_that_has_begun(recipe, leaves_dur
         world.run(300.2)
     world.kill(0)
     world.run(1000)
-    assert all(node.core.awaits_holder and not node.core.ready for node in newcomers)
+    assert all(node.core.awaits_holder and not node.core.state.ready for node in newcomers)
     restart(world, 0)
-    until(world, lambda: all(node.core.ready for node in newcomers), seconds=60)
+    until(world, lambda: all(node.core.state.ready for node in newcomers), seconds=60)
     assert all(node.work[0][peer(0)] >= 250 for node in newcomers)

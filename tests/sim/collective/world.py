@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
+from murmura.protocols.collective.adaptive.planning import adaptive_collective
 from murmura.protocols.collective.collective import Collective
 from murmura.protocols.collective.events import (
     AdoptState,
@@ -41,13 +42,15 @@ from murmura.protocols.collective.events import (
     TimedStep,
     TrainStep,
 )
+from murmura.protocols.collective.fixed import fixed_collective
 from murmura.protocols.collective.fragments import Schedule
 from murmura.protocols.collective.plan import member_name
+from murmura.protocols.collective.policies import Planning
 from murmura.protocols.collective.recipe import RECIPES, Budget
-from murmura.protocols.collective.reserve import SampledCollective
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.collective.spot_checks import SpotCheck
+from murmura.protocols.collective.state import PeerOptions
 from murmura.protocols.core import (
     Blame,
     ContactsFound,
@@ -74,7 +77,7 @@ def peer(number: int) -> PeerID:
 class Node:
     """A core and what its shell would keep."""
 
-    core: Collective
+    core: Collective[Planning]
     step_s: float
     exchange_s: float
     work: list[Counter[PeerID]]
@@ -146,14 +149,18 @@ class World:
         self._rng = random.Random(seed)
 
     def add(
-        self, number: int, *, step_s: float = 1.0, exchange_s: float = 0.5, founds: bool = False,
-        step: int = 0, fragments: list[Fragment] | None = None, work: list[Counter[PeerID]] | None = None,
-    ) -> Node:  # fmt: skip
+        self,
+        number: int,
+        *,
+        step_s: float = 1.0,
+        exchange_s: float = 0.5,
+        founds: bool = False,
+        step: int = 0,
+        fragments: list[Fragment] | None = None,
+        work: list[Counter[PeerID]] | None = None,
+    ) -> Node:
         who = peer(number)
-        core = (SampledCollective if self.budget else Collective)(
-            who,
-            self.spec,
-            self.budget or self.schedule,
+        options = PeerOptions(
             rng=random.Random(self._rng.random()),
             founds=founds,
             kept=fragments is not None,
@@ -161,9 +168,14 @@ class World:
             fragments=fragments,
             halts=True,
             has_begun=lambda: self.has_begun,
-            **({"is_streamed": True} if self.is_streamed else {}),
         )
-        node = Node(core, step_s, exchange_s, work or [Counter() for _ in core.fragments])
+        if self.budget:
+            core = adaptive_collective(
+                who, self.spec, self.budget, options, is_streamed=self.is_streamed
+            )
+        else:
+            core = fixed_collective(who, self.spec, self.schedule, options)
+        node = Node(core, step_s, exchange_s, work or [Counter() for _ in core.state.fragments])
         self.nodes[who] = node
         self._perform(who, core.start(self.now_s))
         self.tell_contacts()
@@ -263,13 +275,13 @@ class World:
             case CancelRound(index, _) if [b for b in node.begun if b.fragment == index][-1].alone:
                 pass
             case CancelRound(index, version):
-                key = index, version, node.core.fragments[index].lineage_hash
+                key = index, version, node.core.state.fragments[index].lineage_hash
                 group = self.groups.setdefault(key, Group())
                 if not group.closed:
                     group.members.pop(who, None)
                     group.cancelled.add(who)
                 closed = group.closed
-                if node.core.fragments[index].round != "beginning":
+                if node.core.state.fragments[index].round != "beginning":
                     self._soon(0.0, who, lambda: RoundMissed(self.now_s, index, version, closed))
             case DropMean(index):
                 node.means.pop(index, None)
@@ -319,7 +331,7 @@ class World:
             return StateFailed(self.now_s, index, other)
         self.nodes[who].fetched[index] = Counter(donor.work[index])
         self.nodes[who].newest[index] = donor.newest.get(index, ())
-        fragment = donor.core.fragments[index]
+        fragment = donor.core.state.fragments[index]
         has_ours = who in donor.newest.get(index, ())
         return StateFetched(
             self.now_s, index, other, fragment.version, fragment.hashes, has_ours, fragment.plan
@@ -344,7 +356,7 @@ class World:
         group.members[who] = wanted.weight
         group.notes[who] = self.nodes[who].forge(wanted.note)
         if self.budget:
-            gathering = self.nodes[who].core.gathering
+            gathering = self.nodes[who].core.planning.gathering
             wait_s = gathering.ceiling_s if len(group.members) == 1 else gathering.floor_s
             complete = gathering.peers <= group.members.keys()
             self.later(0.0 if complete else wait_s, lambda: self._close(group, index, version))

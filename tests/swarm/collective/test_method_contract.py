@@ -59,7 +59,7 @@ def own_part(replica):
 def test_peers_that_join_late_or_resume_after_a_kill_end_with_the_same_weights(run):
     async def script(swarm):
         first, _, killed = await swarm.add(dict.fromkeys(range(3), Machine()))
-        await swarm.until(lambda: first.peer.core.step == 22)
+        await swarm.until(lambda: first.peer.core.state.step == 22)
         outer, own = killed.replica.whole()[1], own_part(killed.replica).snapshot()[1]
         swarm.kill(killed)
 
@@ -69,9 +69,9 @@ def test_peers_that_join_late_or_resume_after_a_kill_end_with_the_same_weights(r
             replica.step = killed.replica.step
             torch.testing.assert_close(replica.outer.private(), killed.replica.outer.private())
 
-        await swarm.until(lambda: first.peer.core.step >= 37)
+        await swarm.until(lambda: first.peer.core.state.step >= 37)
         (resumed,) = await swarm.add({2: Machine(restore=restore)})
-        await swarm.until(lambda: first.peer.core.step >= 62)
+        await swarm.until(lambda: first.peer.core.state.step >= 62)
         await swarm.add({3: Machine()})
         await swarm.finish(swarm.nodes)
         assert len(first.peer.last_group) == 4

@@ -150,7 +150,7 @@ def run_with_a_forger(forge):
 
     run = with_table(peers_to_start=3)
     first, second, forger = simulate(replace(run, training=replace(run.training, steps=20)), script)
-    assert first.peer.core.rounds
+    assert first.peer.core.state.rounds
     assert torch.equal(first.replica.outer.parameters, second.replica.outer.parameters)
     return first, second, forger
 
@@ -192,16 +192,16 @@ def test_a_member_that_sends_different_bytes_to_each_peer_cannot_split_the_run()
 def test_joining_peers_replay_the_whole_run_and_download_no_parameters():
     async def script(swarm):
         (founder,) = await swarm.add({0: Machine()})
-        await swarm.until(lambda: founder.peer.core.rounds >= 12)
+        await swarm.until(lambda: founder.peer.core.state.rounds >= 12)
         (second,) = await swarm.add({1: Machine()})
-        await swarm.until(lambda: second.peer.core.rounds >= 2)
+        await swarm.until(lambda: second.peer.core.state.rounds >= 2)
         swarm.kill(founder)  # so the third depends on rounds that the second only replayed
         (third,) = await swarm.add({2: Machine()})
         await swarm.finish(swarm.nodes)
         for node in (second, third):
             assert node.peer.sync.replay.rounds_replayed >= 12
             assert STATE_SERVICE not in node.peer._caller.statistics().services
-        assert third.peer.payload_bytes == 2 * 5 * third.peer.core.rounds > 0
+        assert third.peer.payload_bytes == 2 * 5 * third.peer.core.state.rounds > 0
         assert_one_model(swarm.nodes, SLOWLY_LEARNED)
 
     simulate(replace(ONE_BYTE, training=replace(ONE_BYTE.training, steps=200)), script)

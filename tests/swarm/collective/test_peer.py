@@ -86,7 +86,7 @@ class Node:
 
     @property
     def finished(self) -> bool:
-        return self.peer.core.finished and self.peer.core._job is None
+        return self.peer.core.finished and self.peer.core.state.job is None
 
     def outer(self) -> Tensor:
         return self.replica.outer.parameters
@@ -240,8 +240,8 @@ def test_a_round_that_one_peer_misses_costs_nothing_but_a_fetch(tmp_path: Path) 
         other.averager.aborts = lambda version: version == 30
         scene.go.set()
         await scene.until(lambda: one.finished and other.finished)
-        assert other.peer.core.missed >= 1
-        assert other.peer.core.progress.adoptions >= 1
+        assert other.peer.core.state.missed >= 1
+        assert other.peer.core.state.progress.adoptions >= 1
         assert torch.equal(one.outer(), other.outer())
 
     play(tmp_path, script)
@@ -252,11 +252,11 @@ def test_a_late_peer_fetches_the_outer_state_and_a_killed_one_is_not_missed(tmp_
         scene.step_s = 0.03
         one, other = await scene.pair()
         scene.go.set()
-        await scene.until(lambda: one.peer.core.step >= 18)
+        await scene.until(lambda: one.peer.core.state.step >= 18)
         late = await scene.add(2)
-        await scene.until(lambda: late.peer.core.ready)
-        assert late.peer.core.progress.adoptions >= 2
-        await scene.until(lambda: late.peer.core.rounds >= 1)
+        await scene.until(lambda: late.peer.core.state.ready)
+        assert late.peer.core.state.progress.adoptions >= 2
+        await scene.until(lambda: late.peer.core.state.rounds >= 1)
         scene.kill(other)
         await scene.until(lambda: one.finished and late.finished)
         assert torch.equal(one.outer(), late.outer())
@@ -272,9 +272,11 @@ def test_a_mean_that_is_not_finite_changes_nothing(tmp_path: Path) -> None:
             node.averager.change = lambda mean: mean * float("inf")
         before = one.outer().clone()
         scene.go.set()
-        await scene.until(lambda: one.peer.core.missed >= 3 and other.peer.core.missed >= 3)
+        await scene.until(
+            lambda: one.peer.core.state.missed >= 3 and other.peer.core.state.missed >= 3
+        )
         assert torch.equal(one.outer(), before)
-        assert one.peer.core.rounds == 0
+        assert one.peer.core.state.rounds == 0
 
     play(tmp_path, script)
 
@@ -309,13 +311,13 @@ def test_an_outer_state_of_a_step_that_the_run_has_not_is_not_adopted(tmp_path: 
     async def script(scene: Scene) -> None:
         liar = await scene.add(0, founds=True)
         hashes = (b"x" * 16, FIRST_HASH)
-        for index, fragment in enumerate(liar.peer.core.fragments):
+        for index, fragment in enumerate(liar.peer.core.state.fragments):
             fragment.version, fragment.hashes = 1 << 40, hashes
             liar.replica.histories[index] = History(1 << 40, hashes)
         late = await scene.add(1)
         await scene.until(lambda: bool(late.guard.faults()) or bool(late.replica.version))
         assert late.guard.faults().get(liar.me)
         assert late.replica.version == 0
-        assert late.peer.core.progress.adoptions == 0
+        assert late.peer.core.state.progress.adoptions == 0
 
     play(tmp_path, script)

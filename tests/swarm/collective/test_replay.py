@@ -37,7 +37,7 @@ def test_a_peer_joins_although_its_download_takes_longer_than_a_round(
 
     async def script(swarm):
         first, *_ = await swarm.add(dict.fromkeys(range(3), slow))
-        await swarm.until(lambda: first.peer.core.step >= 20)
+        await swarm.until(lambda: first.peer.core.state.step >= 20)
         round_s = trio.current_time() / (20 / table.local_steps)
         state_bytes = sum(vector.nbytes for vector in first.replica.outer.vectors().values())
         assert state_bytes / fragments / slow.upload_bytes_s > round_s
@@ -45,7 +45,7 @@ def test_a_peer_joins_although_its_download_takes_longer_than_a_round(
         await swarm.finish(swarm.nodes)
         assert STATE_SERVICE in late.peer._caller.statistics().services
         assert late.peer.sync.replay.rounds_replayed
-        assert late.peer.core.rounds >= 10 * fragments
+        assert late.peer.core.state.rounds >= 10 * fragments
         assert_one_model(swarm.nodes, below=1.0)  # it starts at 2.3
 
     simulate(run, script)
@@ -62,7 +62,7 @@ def test_a_new_peer_does_not_replay_rounds_on_its_own_initial_parameters(method)
 
     async def script(swarm):
         first, _ = await swarm.add(dict.fromkeys(range(2), Machine()))
-        await swarm.until(lambda: first.peer.core.rounds >= 2)
+        await swarm.until(lambda: first.peer.core.state.rounds >= 2)
         await swarm.add({2: Machine(prepare=initialize_differently)})
         await swarm.finish(swarm.nodes)
         assert_one_model(swarm.nodes, below=2.0)

@@ -31,7 +31,7 @@ def test_the_honest_check_each_other_and_find_nothing(tmp_path: Path) -> None:
             await swarm.add(seed)
         swarm.meet()
         await swarm.until(lambda: sum(node.verifier.core.checks for node in swarm.nodes) >= 5)
-        await swarm.until(lambda: all(node.peer.core.rounds >= 5 for node in swarm.nodes))
+        await swarm.until(lambda: all(node.peer.core.state.rounds >= 5 for node in swarm.nodes))
         assert not any(node.proven or node.guard.faults() for node in swarm.nodes)
         for node in swarm.nodes:
             assert not any(other.me in node.verifier.core.suspended for other in swarm.nodes)
@@ -45,14 +45,14 @@ def test_a_newcomer_counts_after_its_probation_and_all_agree_on_it(tmp_path: Pat
         for seed in range(3):
             await swarm.add(seed)
         swarm.meet()
-        await swarm.until(lambda: all(node.peer.core.rounds >= 6 for node in swarm.nodes))
+        await swarm.until(lambda: all(node.peer.core.state.rounds >= 6 for node in swarm.nodes))
         await swarm.add(3)
         swarm.meet()
         newcomer = swarm.nodes[3]
-        await swarm.until(lambda: newcomer.peer.core.rounds >= 1)
+        await swarm.until(lambda: newcomer.peer.core.state.rounds >= 1)
         assert not newcomer.peer.defence.is_used(newcomer.me)
         await swarm.until(lambda: newcomer.peer.defence.is_used(newcomer.me))
-        assert newcomer.peer.core.rounds >= 3
+        assert newcomer.peer.core.state.rounds >= 3
         await swarm.until(lambda: sum(node.verifier.core.checks for node in swarm.nodes) >= 8)
         assert not any(node.proven or node.guard.faults() for node in swarm.nodes)
 

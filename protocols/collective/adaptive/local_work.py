@@ -14,7 +14,7 @@ _RECENT_STEPS: Final = 32
 _RECENT_ROUNDS: Final = 3
 
 
-class Workload:
+class LocalWork:
     def __init__(self) -> None:
         self.samples = 0
         """Trained, and in no average yet."""

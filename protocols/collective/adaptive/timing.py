@@ -1,0 +1,177 @@
+"""When a planned round begins, under which version, and how long it waits for its members."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from murmura.protocols.averaging.events import Gathering
+from murmura.protocols.collective.adaptive.assignment import Assignment
+from murmura.protocols.collective.adaptive.reserve import SampledMembership
+from murmura.protocols.collective.adaptive.roster import SILENT_MAX_S, Roster
+from murmura.protocols.collective.plan import Share
+from murmura.protocols.collective.recipe import ALONE_S
+from murmura.protocols.collective.state import PeerState
+
+RETRIES: Final = 2
+_CEILING_FLOORS: Final = 5
+
+
+class Timing:
+    def __init__(
+        self,
+        state: PeerState,
+        assignment: Assignment,
+        roster: Roster,
+        membership: SampledMembership,
+    ) -> None:
+        self._state = state
+        self._assignment = assignment
+        self._roster = roster
+        self._membership = membership
+
+    def is_due(self) -> bool:
+        """Tell whether to begin the round now. If not, this may set a timer or request a poll."""
+        assignment = self._assignment
+        if assignment.fragment.round != "none" or self._state.must_ask_before(0):
+            return False
+        if assignment.share:
+            return self._is_share_due(assignment.share)
+        if self._membership.needs_invitation:
+            return not (self._membership.sleeps or assignment.lacks_data) and bool(
+                self.called_version()
+            )
+        return self._is_entry_due()
+
+    def next_version(self) -> int:
+        """A round that we cannot train ends at the step that it has reached, if that matters.
+
+        It does in the last one, which is then planned again, and if nobody else trains the rest.
+        """
+        assignment = self._assignment
+        version = assignment.plan.version
+        fragment = assignment.fragment
+        ends_run = version >= assignment.budget.steps and (
+            assignment.is_outside or assignment.lacks_data
+        )
+        if ends_run or (assignment.lacks_data and not self._roster.expected()):
+            version = max(self._state.step, fragment.version + 1)
+        return max(version, fragment.round_version + 1)
+
+    def called_version(self) -> int:
+        """Return the version under which others have begun this round, or 0."""
+        fragment = self._assignment.fragment
+        valid = range(
+            self.next_version(),
+            self._assignment.plan.version + RETRIES + self._state.rejected_in_row,
+        )
+        calls = (
+            call.version
+            for call in self._roster.heard.values()
+            if call.line == fragment.lineage_hash
+        )
+        return max((version for version in calls if version in valid), default=0)
+
+    def gathering(self, checks_s: float) -> Gathering:
+        """Return whom the round waits for, and how long. Spot checks may take `checks_s`."""
+        assignment = self._assignment
+        plan = assignment.plan
+        cost = assignment.work.cost
+        spec = self._state.spec
+        peers = self._roster.expected()
+        if not plan.shares:
+            # Only our own speed is known. The others may need as long again for their first step.
+            step_s = cost.step_s(assignment.share.batch) if assignment.share else 0.0
+            floor_s = max(spec.gather_floor_s, step_s)
+            return Gathering(peers, floor_s, max(spec.gather_ceiling_s, 2 * step_s))
+        # Waiting for one member pays until the others could have done its share themselves.
+        floor_s = max(spec.gather_floor_s, 2 * plan.step_s, plan.round_s / max(2, len(peers)))
+        floor_s = min(floor_s, max(spec.gather_ceiling_s, 2 * cost.step_s(assignment.budget.batch)))
+        floor_s += assignment.grace_s + checks_s + self._last_round_lead_s
+        return Gathering(peers, floor_s, _CEILING_FLOORS * floor_s)
+
+    @property
+    def _last_round_lead_s(self) -> float:
+        """How much sooner one member may finish than another. Nobody joins the last round early."""
+        assignment = self._assignment
+        work_s = [share.target * share.sample_s for share in assignment.plan.shares]
+        if not assignment.is_last_round or not any(work_s):
+            return 0.0
+        return assignment.plan.round_s * (1 - min(work_s) / max(work_s))
+
+    def _is_share_due(self, share: Share) -> bool:
+        state = self._state
+        assignment = self._assignment
+        if (
+            assignment.data.is_late(state.now_s)
+            and assignment.fresh < share.target
+            and assignment.work.backlog
+        ):
+            return self._is_due_without_data()
+        is_idle = (
+            not (assignment.plan.shares or share.target)
+            and assignment.first_worker in state.contacts
+        )
+        silent_at_s = assignment.planned_s + SILENT_MAX_S
+        if (
+            is_idle
+            and assignment.misses == 1
+            and not self.called_version()
+            and state.now_s < silent_at_s
+        ):
+            state.waits_until_s = silent_at_s  # we cannot know how long the first step takes
+            return False
+        if (
+            assignment.fresh >= share.target
+            or not assignment.work.backlog
+            or self._keeps_joiner_waiting
+        ):
+            return True
+        # An early announcement cannot cut our work short, and the last round has no successor.
+        needed = 1.0 if assignment.is_last_round else 0.5
+        is_late = state.now_s - assignment.planned_s >= needed * assignment.plan.round_s
+        return bool(assignment.fresh and self.called_version()) and (
+            is_late or assignment.fresh >= needed * share.target
+        )
+
+    def _is_due_without_data(self) -> bool:
+        """Submit what we have when others begin the round, or when it should have ended."""
+        state = self._state
+        assignment = self._assignment
+        if self.called_version():
+            return not assignment.data.has_withdrawn
+        is_theirs_to_end = assignment.is_last_round and self._roster.members()
+        if not (assignment.lacks_data and assignment.fresh and state.contacts) or is_theirs_to_end:
+            return False
+        due_s = assignment.planned_s + assignment.plan.round_s
+        if self._roster.members() and state.now_s < due_s:
+            state.waits_until_s = due_s
+            return False
+        return True
+
+    @property
+    def _keeps_joiner_waiting(self) -> bool:
+        """A lone peer's round may be long, and ends early for a peer that has its state."""
+        assignment = self._assignment
+        is_open = len(assignment.plan.shares) == 1 and not assignment.is_last_round
+        has_waited = is_open and self._state.now_s >= assignment.planned_s + ALONE_S
+        return bool(has_waited and assignment.fresh and self._roster.expected())
+
+    def _is_entry_due(self) -> bool:
+        """Enter the members' round, or take the run over if they are gone or silent."""
+        state = self._state
+        assignment = self._assignment
+        roster = self._roster
+        if roster.standby_until:
+            if roster.run_step >= roster.standby_until:  # no further call follows the last round
+                state.progress.doubt(state.now_s)
+            return False
+        if self.called_version():
+            return not assignment.lacks_data
+        silent_at_s = assignment.planned_s + roster.silent_s
+        if roster.members() and state.now_s < silent_at_s:
+            state.waits_until_s = silent_at_s
+            return False
+        if not assignment.has_asked:
+            assignment.has_asked = True
+            state.progress.doubt(state.now_s)
+        return state.progress.settled and not assignment.data.is_waiting
