@@ -41,12 +41,12 @@ def trace(file: Path) -> None:
         wait_s += time.monotonic() - began_s
         return batch
 
-    def recorded(learner: Learner, batch: Batch, rate: float) -> Any:
+    def recorded(learner: Learner, batch: Batch, *rest: Any) -> Any:
         rows = [row[row != PADDING].numpy() for row in batch.x]
         hashes = [(hashlib.sha256(row).hexdigest()[:16], len(row)) for row in rows]
         with file.open("a") as out:
             out.write(json.dumps(asdict(Step(time.monotonic(), wait_s, hashes))) + "\n")
-        return train(learner, batch, rate)
+        return train(learner, batch, *rest)
 
     replace: Callable[[type, str, Callable[..., Any]], None] = setattr
     replace(PlannedWorkload, "await_data", awaited)

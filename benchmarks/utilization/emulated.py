@@ -54,7 +54,7 @@ class Emulation:
 
     def install(self) -> None:
         replace: Callable[[type, str, Callable[..., Any]], None] = setattr
-        replace(Learner, "_train", lambda learner, batch, _: self._train(learner, batch))
+        replace(Learner, "_train", lambda learner, batch, *_: self._train(learner, batch))
         replace(Learner, "loss_on", lambda _, vector, batch: self._forward(len(batch.x)))
         replace(Learner, "evaluate", lambda learner, **_: self._evaluate(learner))
         _after(ComputeThread, "_do", self._count_cpu)

@@ -13,7 +13,7 @@ from torch import Tensor
 from murmura.protocols.collective.recipe import Cost
 from murmura.swarm.learner.batch import Batch
 from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.model import TrainedBatch
+from murmura.swarm.learner.model import Correction, TrainedBatch
 
 
 class VirtualThread:
@@ -47,9 +47,13 @@ class TimedLearner(Learner):
     """It only pretends to train."""
     training_cpu_s = 0.0
 
-    def _train(self, batch: Batch, rate: float) -> TrainedBatch:
+    def _train(self, batch: Batch, rate: float, correction: Correction) -> TrainedBatch:
         started_s = time.process_time()
-        trained = TrainedBatch(0.0, finite=True) if self.idles else super()._train(batch, rate)
+        trained = (
+            TrainedBatch(0.0, finite=True)
+            if self.idles
+            else super()._train(batch, rate, correction)
+        )
         self.training_cpu_s += time.process_time() - started_s
         self.thread.owed_s += self.cost.step_s(len(batch.x))
         return replace(trained, gradient_s=len(batch.x) * self.cost.sample_s)

@@ -63,10 +63,8 @@ def choose_parts(
         return Parts(replica, FixedWorkload, audit, is_judge=loop.is_judge)
     inner = InnerLoop(learner) if spec.traits.needs_gradients else SlopeLoop(learner, run, me)
     replica = Replica(learner, spec, folder=folder, spare_bytes=spare_bytes, inner=inner)
-    learner.adjust_gradient = replica.outer.adjust_gradient
     if learner.quota is None:
         return parts_around(replica)
-    learner.anchor = replica.outer.parameters
     return Parts(replica, functools.partial(QuotaWorkload, learner.quota))
 
 

@@ -63,9 +63,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             learner.load(tensors, trained=step)
 
         await self._begin_from_start(resources, learner.state, load, wanted=not resumed)
-        models = Models(learner, self._spec)
-        learner.anchor = models.base
-        return models
+        return Models(learner, self._spec)
 
     async def _resume(self, learner: Learner, resources: Resources) -> bool:
         """Load the stored model, and return whether training continues from one."""

@@ -82,7 +82,7 @@ from murmura.swarm.gossip.arithmetic import Averaging
 from murmura.swarm.gossip.info import MODE, MODEL
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.models import Received as ReceivedModel
-from murmura.swarm.learner.model import TrainedBatch
+from murmura.swarm.learner.model import Correction, TrainedBatch
 from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
@@ -269,7 +269,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         """On the compute thread."""
         learner = self._models.learner
         started_s = time.perf_counter()
-        trained = learner.train_batch()
+        trained = learner.train_batch(Correction(anchor=self._models.base))
         self._models.training_seconds += time.perf_counter() - started_s
         every = self._evaluate_every
         last = learner.trained >= self._context.run.training.steps

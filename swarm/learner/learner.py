@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import math
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import ClassVar, Final
 
@@ -25,7 +25,7 @@ from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.learner.acceleration import Acceleration
 from murmura.swarm.learner.microbatches import Microbatches
-from murmura.swarm.learner.model import Evaluator, TrainedBatch
+from murmura.swarm.learner.model import NO_CORRECTION, Correction, Evaluator, TrainedBatch
 from murmura.swarm.learner.passes import FurtherDevices, NoOptimizer, Passes
 from murmura.swarm.learner.perturbation import Perturbation
 from murmura.swarm.learner.sample import Sample, Turns
@@ -69,10 +69,6 @@ class Learner:
         self.trained = 0
         """Batches trained, including rolled-back ones: the position in the data and the schedule."""
         self.quota = quota
-        self.anchor: Tensor | None = None
-        """The last averaged parameters (n,), toward which `data.fedprox` pulls."""
-        self.adjust_gradient: Callable[[Tensor], None] = lambda gradient: None
-        """The outer method's hook, which changes each step's gradient (n,) in place."""
         self._writing = Turns()
         optimizer = NoOptimizer if run.is_zeroth_order else run.optimizer
         self.hosted = HostedModule(task.build(seed), optimizer, device=device)
@@ -101,11 +97,13 @@ class Learner:
         named = self.hosted.module.named_parameters()
         return [(name, parameter) for name, parameter in named if parameter.requires_grad]
 
-    def train_batch(self) -> TrainedBatch:
+    def train_batch(self, correction: Correction = NO_CORRECTION) -> TrainedBatch:
         """Take one inner step on the next batch."""
         rate = learning_rate(self._run.optimizer, step=self.trained, steps=self._run.training.steps)
         batch, samples = self.batch_of(self.trained)
-        trained = TrainedBatch(0.0, finite=True) if batch is None else self._train(batch, rate)
+        trained = TrainedBatch(0.0, finite=True)
+        if batch is not None:
+            trained = self._train(batch, rate, correction)
         self.trained += 1
         return replace(trained, samples=samples)
 
@@ -117,7 +115,12 @@ class Learner:
         return self.task.batch_at(positions) if positions else None, len(positions)
 
     def train_samples(
-        self, positions: Sequence[int], *, progress: float, scale: float
+        self,
+        positions: Sequence[int],
+        *,
+        progress: float,
+        scale: float,
+        correction: Correction = NO_CORRECTION,
     ) -> TrainedBatch:
         """Take one step on samples of the order that all peers share.
 
@@ -129,15 +132,17 @@ class Learner:
         if progress >= (warmup := self._run.optimizer.warmup_steps):
             # A peer that joins later has a new optimizer state, which needs its own warmup.
             rate *= min(1.0, (self.hosted.version + 1) / max(1, min(warmup, _LATE_WARMUP_STEPS)))
-        return self._train(self.task.batch_at(positions), scale * rate)
+        return self._train(self.task.batch_at(positions), scale * rate, correction)
 
-    def _train(self, batch: Batch, rate: float) -> TrainedBatch:
+    def _train(self, batch: Batch, rate: float, correction: Correction) -> TrainedBatch:
         hosted = self.hosted
         started_s = time.perf_counter()
         value, gradient = self._differentiate(batch)
         gradient_s = time.perf_counter() - started_s
-        self._add_proximal_term(gradient)
-        self.adjust_gradient(gradient)
+        if correction.anchor is not None:
+            self._add_proximal_term(gradient, correction.anchor)
+        if correction.adjust_gradient is not None:
+            correction.adjust_gradient(gradient)
         norm = finite.norm(gradient)
         if not (math.isfinite(value) and math.isfinite(norm)):
             hosted.reset_gradient()
@@ -160,11 +165,11 @@ class Learner:
         return max(passes_s - fixed_s, passes_s * _PROPORTIONAL_SHARE_MIN)
 
     @torch.no_grad()
-    def _add_proximal_term(self, gradient: Tensor) -> None:
+    def _add_proximal_term(self, gradient: Tensor, anchor: Tensor) -> None:
         data = self._run.data
-        if data.fedprox and self.anchor is not None:
+        if data.fedprox:
             for span in spool.spans(len(gradient)):
-                drift = self.flat[span] - self.anchor[span].to(self.flat)
+                drift = self.flat[span] - anchor[span].to(self.flat)
                 gradient[span].add_(drift, alpha=data.fedprox)
 
     def _differentiate(self, batch: Batch) -> tuple[float, Tensor]:

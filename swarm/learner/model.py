@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import ClassVar, Protocol
+from typing import ClassVar, Final, Protocol
 
 from torch import Tensor
 
@@ -35,6 +35,19 @@ class TrainedBatch:
         return self.batch_loss if self.finite else None
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Correction:
+    """What a mode adds to the gradient of an inner step. A script's steps are not corrected."""
+
+    anchor: Tensor | None = None
+    """The last averaged parameters (n,), toward which `data.fedprox` pulls."""
+    adjust_gradient: Callable[[Tensor], None] | None = None
+    """The outer method's hook, which changes the gradient (n,) in place."""
+
+
+NO_CORRECTION: Final = Correction()
+
+
 class Evaluator(Protocol):
     """Computes losses of any parameters (n,) on this peer's data. See `Learner`."""
 
@@ -62,9 +75,14 @@ class LocalModel(Protocol):
     @property
     def layout(self) -> FlatLayout: ...
     def named_parameters(self) -> Sequence[tuple[str, Tensor]]: ...
-    def train_batch(self) -> TrainedBatch: ...
+    def train_batch(self, correction: Correction = NO_CORRECTION) -> TrainedBatch: ...
     def train_samples(
-        self, positions: Sequence[int], *, progress: float, scale: float
+        self,
+        positions: Sequence[int],
+        *,
+        progress: float,
+        scale: float,
+        correction: Correction = NO_CORRECTION,
     ) -> TrainedBatch: ...
     def replace_parameters(self, vector: Tensor | None) -> None: ...
     def state(self) -> tuple[int, Mapping[str, Tensor]]: ...

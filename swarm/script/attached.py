@@ -21,7 +21,7 @@ from murmura.protocols.run import ScriptModelSpec
 from murmura.protocols.step_sizes import StepSize
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.flat import FlatLayout
-from murmura.swarm.learner.model import TrainedBatch
+from murmura.swarm.learner.model import NO_CORRECTION, Correction, TrainedBatch
 from murmura.swarm.script.identity import Named
 from murmura.swarm.script.tensors import LocalTensors
 
@@ -95,13 +95,18 @@ class AttachedLearner:
     def named_parameters(self) -> list[tuple[str, Tensor]]:
         return self._named
 
-    def train_batch(self) -> TrainedBatch:
+    def train_batch(self, correction: Correction = NO_CORRECTION) -> TrainedBatch:
         """Record a step that the script has taken."""
         self.trained += not self.is_idle
         return self._outcome()
 
     def train_samples(
-        self, positions: Sequence[int], *, progress: float, scale: float
+        self,
+        positions: Sequence[int],
+        *,
+        progress: float,
+        scale: float,
+        correction: Correction = NO_CORRECTION,
     ) -> TrainedBatch:
         """Record one step of a shared budget. The script chooses its own data and learning rate."""
         return self._outcome()

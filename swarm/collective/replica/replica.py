@@ -27,7 +27,7 @@ from murmura.swarm.collective.replica.history import MEMBERS, PLAN, History, spl
 from murmura.swarm.collective.replica.inner import Base, InnerLoop
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.module import STEP
-from murmura.swarm.learner.model import LocalModel, TrainedBatch
+from murmura.swarm.learner.model import Correction, LocalModel, TrainedBatch
 from murmura.swarm.learner.task import Evaluation
 
 _ANCESTRY: Final = "ancestry"
@@ -101,6 +101,10 @@ class Replica:
         return Base(self.histories[0].hashes[0], self.histories[0].version, self.outer.parameters)
 
     @property
+    def correction(self) -> Correction:
+        return Correction(anchor=self.outer.parameters, adjust_gradient=self.outer.adjust_gradient)
+
+    @property
     def is_alone(self) -> bool:
         """Whether the latest round had no other peer. The local parameters are then the better model."""
         return all(len(history.members) < 2 for history in self.histories)
@@ -121,7 +125,7 @@ class Replica:
 
     def train(self, step: int) -> TrainedBatch:
         """Train local step `step`, counted from 0."""
-        return self.inner.train(step, self._base)
+        return self.inner.train(step, self._base, self.correction)
 
     def outer_gradient(self, fragment: int) -> Tensor:
         """Return the outer gradient of a fragment. Raises NonFiniteError."""

@@ -188,7 +188,12 @@ class PlannedWorkload(Workload):
         work = wanted.work
         learner = self._replica.learner
         assert work is not None
-        trained = learner.train_samples(work.positions, progress=work.progress, scale=work.lr_scale)
+        trained = learner.train_samples(
+            work.positions,
+            progress=work.progress,
+            scale=work.lr_scale,
+            correction=self._replica.correction,
+        )
         learner.trained = wanted.step + 1
         return replace(trained, samples=len(work.positions))
 

@@ -25,6 +25,7 @@ from murmura.swarm.data.corpus.own import record_validation
 from murmura.swarm.data.corpus.split import keys_digest
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.model import Correction
 from murmura.swarm.learner.personal import personalize
 from murmura.swarm.learner.task import open_task
 from tests.swarm.data.corpus.runs import faq, new, write_rows
@@ -65,8 +66,7 @@ def test_fedprox_adds_the_gradient_of_its_penalty(text):
     results = []
     for mu in (0.0, 0.5):
         _, learner = learner_of(text, fedprox=mu)
-        learner.anchor = learner.flat.detach() + 2.0
-        learner.train_batch()
+        learner.train_batch(Correction(anchor=learner.flat.detach() + 2.0))
         results.append(learner.flat.detach())
     torch.testing.assert_close(results[1], results[0] + 0.1 * 0.5 * 2.0)
 
