@@ -18,7 +18,6 @@ from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.spec import run_from_plain
 from murmura.protocols.staged_inference.calls import CHUNK_TOKENS
-from murmura.swarm.data.errors import DataError
 from murmura.swarm.inference.source import Source
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.staged_inference.client import Prediction
@@ -31,7 +30,6 @@ class Stages:
     paths: Paths
     run: RunSpec
     """Its model directory has the config and tokenizer, but may lack weights."""
-    context: int
     vocabulary: int
     step: int
     """The run's step when it was opened."""
@@ -66,12 +64,7 @@ def open_stages(paths: Paths) -> Stages | None:
     model = run.model.located_at(found["folder"]).layered
     assert model is not None
     run = dataclasses.replace(run, model=model)
-    try:
-        return Stages(
-            paths, run, model_kind(model).session_context(), model.vocabulary, found["step"]
-        )
-    except DataError as error:
-        raise NodeError(str(error)) from error
+    return Stages(paths, run, model.vocabulary, found["step"])
 
 
 class StageSession:

@@ -32,7 +32,7 @@ class Feature(Enum):
     START = "start from a checkpoint of another run"
     VERIFICATION = "be verified"
     SAMPLES = "show generated samples during training"
-    BEST_MODEL = "export its best model with `--best`"
+    BEST_MODEL = "export its best model"
     REWIND = "be rewound"
     RECOVERY = "recover from divergence through an amendment"
 

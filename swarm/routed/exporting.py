@@ -38,7 +38,7 @@ def export_experts(
             return _export_one(path, stored, find(experts, str(name)), form, {})
         count = options.get("merge-to", len(experts))
         if not isinstance(count, int) or count < 1:
-            raise ResultError("--merge-to must be a positive integer")
+            raise ResultError("the number of merged experts must be a positive integer")
         facts = _export_library(path, stored, merge_nearest(experts, count), form)
     if count < len(experts) and stored.run.teaches_facts:
         facts["warnings"] = ["merged experts forget some facts; check them with `murmura eval`"]

@@ -232,7 +232,7 @@ def _list(run_file: str | None, paths: Paths, *, as_json: bool) -> None:
     if run_file is not None:
         run = read_run_file(file := Path(run_file).expanduser())
         folder = None
-        place = beside(getattr(run.data, "pattern", ""), file.parent)
+        place = beside(run.data.pattern, file.parent)
     elif found := stored_run(paths, last_run_of(paths)):
         run = found
         folder = paths.run_dir(found.run_id)

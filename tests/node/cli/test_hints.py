@@ -34,6 +34,8 @@ SHOWN_BY = {
     "node/cli/model_options.py": ["chat", "serve"],
     "node/control/client.py": ["status", "drain", "export"],
     "node/control/server.py": ["run"],
+    "node/create/conflicts.py": ["new"],
+    "node/create/owners.py": ["new"],
     "node/demo/": ["demo"],
     "node/doctor/checks.py": ["doctor"],
     "node/evaluation/": ["eval"],
