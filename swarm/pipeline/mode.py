@@ -27,7 +27,7 @@ from murmura.protocols.pipeline.view import Record, is_of_history
 from murmura.protocols.run.judging import background_of, loss_limits
 from murmura.protocols.schema import encode
 from murmura.protocols.staged_inference.calls import GENERATE_SERVICE
-from murmura.swarm.answers.final import FinalScore, whole_run_seconds
+from murmura.swarm.answers.final import FinalScore
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.source import as_text
@@ -39,8 +39,10 @@ from murmura.swarm.pipeline.generation import Generation
 from murmura.swarm.pipeline.info import MODE
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.planning.sizing import checkpoint_bytes, placement_of
+from murmura.swarm.pipeline.planning.step_times import StepTimes
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, Journal
 from murmura.swarm.pipeline.recovery.merging import HistoryEndsError
+from murmura.swarm.pipeline.recovery.recorder import Recorder
 from murmura.swarm.pipeline.recovery.restarting import RestartOptions, read_disk
 from murmura.swarm.pipeline.recovery.superseded import Superseded
 from murmura.swarm.pipeline.services import (
@@ -66,7 +68,6 @@ from murmura.swarm.state.transfer import FetchError
 
 log = logging.getLogger(__name__)
 
-_JOURNAL_RETRY_S: Final = 5.0
 _STEPS_LATELY: Final = 64
 """A stage applies a step at most this many steps late. Beyond that, its peer is no longer a member."""
 _REST_SHARE: Final = 1 / 3
@@ -121,14 +122,8 @@ class PipelineMode:
             lambda: "" if self._complete else None,
             context.checkpoints.store,
         )
-        self._step_s: float | None = None
-        self._seconds_per_step: float | None = None
-        self._steps_timed = 0
-        self._steps_s = 0.0
-        self._journal_problem = ""
-        self._unjournaled: Record | None = None
-        """The newest record, if the disk has refused it."""
-        self._journal = Journal(context.folder / JOURNAL)
+        self._times = StepTimes(context.run)
+        self._journal = Recorder(Journal(context.folder / JOURNAL))
         self._begun = False
         self._given_up: HistoryEndsError | None = None
         """The abandoned history, until this node has joined the other one."""
@@ -213,7 +208,7 @@ class PipelineMode:
             nursery.start_soon(self._superseded.run, resources.compute)
             nursery.start_soon(self._prepare_data, peer, generation.client)
             nursery.start_soon(self._presence.run)
-            nursery.start_soon(self._complete_journal)
+            nursery.start_soon(self._journal.keep_retrying)
             task_status.started()
             try:
                 await peer.rollback.due.wait()
@@ -286,7 +281,7 @@ class PipelineMode:
             loss=self._last_step.loss if self._last_step is not None else None,
             held_out_loss=self._held_out if self._final.loss is None else self._final.loss,
             answers=self._score.answers,
-            samples_per_second=self._samples_per_second(),
+            samples_per_second=self._times.samples_per_second,
             peers=len(ledger.view) if ledger is not None else 0,
             waiting_for=self._waiting_for(ledger) if ledger is not None else None,
             resting=peer is not None
@@ -302,18 +297,20 @@ class PipelineMode:
                         self._vote_problem,
                         str(self._given_up or ""),
                         "" if self._complete else self._data_problem,
-                        self._journal_problem,
+                        self._journal.problem,
                     ),
                 )
             ),
         )
 
     def detail(self) -> dict[str, Any]:
-        rate = self._samples_per_second()
+        rate = self._times.samples_per_second
+        host = self._peer.host if self._peer is not None else None
         status: dict[str, Any] = {
+            "device": str(host.stage.device) if host is not None else None,
             "tokens_per_second": None if rate is None else round(rate * self._tokens_per_sample, 1),
             "data_problem": self._data_problem or None,
-            "journal_problem": self._journal_problem or None,
+            "journal_problem": self._journal.problem or None,
             "history_given_up": self._gave_up or None,
             "sample": self._samples.latest,
             "taught_sample": self._samples.latest_taught,
@@ -528,7 +525,8 @@ class PipelineMode:
             nursery.start_soon(peer.follow_data, peer.shell.prefetch)
             nursery.start_soon(self._samples.run, self._run, text, client)
             nursery.start_soon(
-                self._score.run, lambda: score_answers(self._run, text, client, self._run_s)
+                self._score.run,
+                lambda: score_answers(self._run, text, client, self._times.whole_run_s),
             )
             await self._final.run(peer, self._context.rng, self._context.checkpoints)
 
@@ -558,14 +556,7 @@ class PipelineMode:
             self._complete = True
             log.info("the run is complete: steps=%d, `murmura export PATH` writes it", record.step)
         if record.commits_step:
-            now_s = trio.current_time()
-            if self._step_s is not None:
-                seconds = now_s - self._step_s
-                self._steps_timed += 1
-                self._steps_s += seconds
-                before = self._seconds_per_step
-                self._seconds_per_step = seconds if before is None else 0.8 * before + 0.2 * seconds
-            self._step_s = now_s
+            self._times.committed(trio.current_time())
             self._credit(record)
             self._last_step = record
             self._steps_lately[record.step] = record
@@ -577,11 +568,7 @@ class PipelineMode:
         self._record_validation(record)
         self._judge(record)
         self._holders.learned(record)
-        self._write_down(record)
-
-    @property
-    def _run_s(self) -> float:
-        return whole_run_seconds(self._run, self._steps_s, self._steps_timed)
+        self._journal.write(record)
 
     def _is_sample_due(self, record: Record) -> bool:
         every = self._run.training.evaluate_every
@@ -629,35 +616,9 @@ class PipelineMode:
             return
         where = self._context.checkpoints.put_aside()
         self._journal.put_aside()
-        self._unjournaled = None
         self._steps_lately.clear()
         self._gave_up = (
             f"term {shown(came_with.epoch)} at step {came_with.step}, for term {shown(record.epoch)} at step {record.step};"
             f" its checkpoints are in {where}"
         )
         log.warning("joined another history of the run, and abandoned %s", self._gave_up)
-
-    def _write_down(self, record: Record) -> None:
-        """Append a record to the journal. Training does not need it, so a full disk is only reported."""
-        try:
-            self._journal.append(record)
-        except OSError as error:
-            if not self._journal_problem:
-                log.error("record not written to the journal: %s", error.strerror)
-            self._journal_problem = f"records are not written to the journal: {error.strerror}"
-            self._unjournaled = record
-        else:
-            self._journal_problem = ""
-            self._unjournaled = None
-
-    async def _complete_journal(self) -> None:
-        """No later record makes up for a run's last one."""
-        while True:
-            await trio.sleep(_JOURNAL_RETRY_S)
-            if self._unjournaled is not None:
-                self._write_down(self._unjournaled)
-
-    def _samples_per_second(self) -> float | None:
-        if self._seconds_per_step is None:
-            return None
-        return round(self._run.training.batch / self._seconds_per_step, 3)

@@ -3,8 +3,10 @@
 Everything here runs on the event loop. `protocols.pipeline` makes the decisions, and the compute thread does the tensor
 work.
 
-    peers' casts --> Ledger --effects--> casts, all-reduce, the stage's state (swarm.pipeline.stage.state)
-    records, leases, answers --> Trainer --effects--> calls to stages (swarm.pipeline.trainer.shell)
+    peers' casts --> Ledger --effects--> casts, all-reduce, the stage's state (`stage.state`)
+    records, leases, answers --> Trainer --effects--> calls to stages (`trainer.shell`)
+
+The numbered sections follow a microbatch from its lease to the optimizer step.
 """
 
 from __future__ import annotations
@@ -245,100 +247,103 @@ class PipelinePeer:
         self.rollback = Rollback(self, caller)
         self._restart_options = restart
         if restart is not None:
-            self.restarting = Restarting(
-                RunID(run.origin.digest),
-                me,
-                self._incarnation,
-                self.settings,
-                restart.found,
-                caller,
-                restart.folder,
-                random.Random(rng.getrandbits(64)),
-                new_epoch=restart.new_epoch,
-                gives_way=restart.gives_way,
-                begin=self._begin_again,
-                note=hooks.record_learned,
-            )
+            self.restarting = self._new_restarting(restart)
         self.merging = Merging(me, self.settings, caller, ledger=lambda: self.ledger)
-        self.state = StageState(
-            run,
-            caller,
-            compute,
-            codec,
-            owner=StateOwner(
-                open_host=self._open_host,
-                loaded=lambda: self.feed(StateLoaded(trio.current_time())),
-                load_failed=lambda: self.feed(FetchFailed(trio.current_time())),
-            ),
-            hooks=hooks,
-            rng=random.Random(rng.getrandbits(64)),
-            initial=initial.tensors if initial is not None else None,
-            folder=folder,
-        )
+        self.state = self._new_state(initial, folder)
         self._best_snapshots = Snapshots(hooks.best_part, codec, codec, folder=folder)
         self.initial = initial
         if initial is not None:
             initial.members = self._other_members
             initial.syncing = hooks.syncing
+        self._add_transfers()
+        self._add_trainer(in_flight)
+        self._add_checks()
+        self._committing = Committing(
+            self.reduction, self.state, compute, feed=self.feed, check=self.check
+        )
+
+    def _new_state(self, initial: InitialState | None, folder: Path | None) -> StageState:
+        return StageState(
+            self.run_spec,
+            self._caller,
+            self._compute,
+            self._codec,
+            owner=StateOwner(
+                open_host=self._open_host,
+                loaded=lambda: self.feed(StateLoaded(trio.current_time())),
+                load_failed=lambda: self.feed(FetchFailed(trio.current_time())),
+            ),
+            hooks=self.hooks,
+            rng=self._new_rng(),
+            initial=initial.tensors if initial is not None else None,
+            folder=folder,
+        )
+
+    def _add_transfers(self) -> None:
+        run = self.run_spec
         self.direct_transfer = DirectTransfer(
-            me,
-            caller,
+            self.me,
+            self._caller,
             is_member=lambda peer: peer in self.ledger.view,
-            spare_bytes=room_for_transfers(run, compute.spare_bytes),
+            spare_bytes=room_for_transfers(run, self._compute.spare_bytes),
             push_s=run.deadlines.ceiling_s + transfer_s(run),
         )
         self.reduction = Reduction(
-            me,
-            caller,
-            codec,
+            self.me,
+            self._caller,
+            self._codec,
             is_member=lambda peer: peer in self.ledger.view,
             microbatches=pipeline_of(run).microbatches,
             wait_s=run.deadlines.ceiling_s,
         )
         self.progress = ProgressService(
-            caller,
+            self._caller,
             ledger=lambda: self.ledger,
             feed=self.feed,
-            is_stalled=lambda: compute.activity.stalled_seconds() > run.deadlines.ceiling_s,
+            is_stalled=lambda: self._compute.activity.stalled_seconds() > run.deadlines.ceiling_s,
             reduced_bytes=lambda: self.reduction.progress_bytes,
         )
+
+    def _add_trainer(self, in_flight: int) -> None:
         self.trainer = Trainer(
             self.settings,
-            random.Random(rng.getrandbits(64)),
+            self._new_rng(),
             in_flight=in_flight,
-            floor_s=run.deadlines.floor_s,
-            ceiling_s=run.deadlines.ceiling_s,
+            floor_s=self.run_spec.deadlines.floor_s,
+            ceiling_s=self.run_spec.deadlines.ceiling_s,
         )
         self.trainer.paused = True  # until there is a dataset
         self.shell = TrainerShell(
-            run,
-            me,
-            caller,
+            self.run_spec,
+            self.me,
+            self._caller,
             answer_locally=self.answer_stage,
             feed=self.feed,
             unreachable=self.peer_unreachable,
         )
+
+    def _add_checks(self) -> None:
         self.spot_checker = self.shell.spot_checker = SpotChecker(
-            run,
-            me,
-            codec,
-            random.Random(rng.getrandbits(64)),
+            self.run_spec,
+            self.me,
+            self._codec,
+            self._new_rng(),
             leads=lambda: self.ledger.lead is not None,
             view=lambda: self.ledger.view,
             ask_again=self.shell.ask_again,
             found_false=self._found_false,
         )
         self.check = GradientCheck(
-            me,
+            self.me,
             self.reduction,
             self.shell,
-            compute,
-            random.Random(rng.getrandbits(64)),
+            self._compute,
+            self._new_rng(),
             view=lambda: self.ledger.view,
         )
-        self._committing = Committing(
-            self.reduction, self.state, compute, feed=self.feed, check=self.check
-        )
+
+    def _new_rng(self) -> random.Random:
+        return random.Random(self._rng.getrandbits(64))
 
     @property
     def host(self) -> StageHost | None:
@@ -349,7 +354,7 @@ class PipelinePeer:
     def snapshots(self) -> Snapshots:
         return self.state.snapshots
 
-    # --- interface to the node ---
+    # --- events and effects ---
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Run the peer until cancelled."""
@@ -375,163 +380,6 @@ class PipelinePeer:
             finally:
                 self._over = True
 
-    def train_on(self, dataset: Sampler) -> None:
-        """Start training. The trainer requests leases from now on."""
-        self.shell.dataset = dataset
-        self.trainer.paused = False
-
-    async def follow_data(self, prefetch: Prefetch) -> None:
-        """Prepare the coming steps' data, and take no leases while that of the next one is missing."""
-        while True:
-            record = self.ledger.record
-            moved_on = self._moved_on
-            if record is not None and not prefetch.advance(record.step + 1):
-                self.trainer.paused = True
-                await prefetch.ready_soon(record.step + 1)
-            else:
-                self.trainer.paused = self.draining or self._sending_last_record
-                await moved_on.wait()
-
-    def drain(self) -> None:
-        """Accept no new work, and leave as soon as a record releases this node. `hooks.left` is then called."""
-        self.draining = True
-        self.trainer.paused = True
-        self.feed(DrainWanted(trio.current_time()))
-
-    async def come_to_rest(self) -> None:
-        """Take part in no further step, and return when those before are decided, applied, and known to the others.
-
-        A checkpoint written afterwards has the newest step. Without a majority, this may never return.
-        """
-        self._stopping = True
-        self.feed(StopWanted(trio.current_time()))
-        while self.ledger.owes_step:
-            await self._moved_on.wait()
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.state.settled)
-            if self.ledger.member is not None:  # a released member has already done this
-                nursery.start_soon(self._last_record.say)
-
-    def contacts_found(self, peers: Sequence[PeerID]) -> None:
-        """Record possible members that the DHT or the transport has found."""
-        known = [peer for peer in peers if not self._is_of_what_ended(peer)]
-        if self._given_up is not None:
-            known = list(dict.fromkeys((*self._given_up.theirs.view, *known)))
-        self._contacts = tuple(known)
-        self.feed(ContactsFound(trio.current_time(), self._contacts))
-
-    def _is_of_what_ended(self, peer: PeerID) -> bool:
-        """Return whether a peer may still be in the abandoned history, and so could readmit this node to it."""
-        ended = self._given_up
-        return ended is not None and peer in ended.ours.view and peer not in ended.theirs.view
-
-    def announcement_heard(self, peer: PeerID, announcement: Announcement) -> None:
-        """Handle an announcement from the run's topic."""
-        if self._is_of_what_ended(peer):
-            return
-        self.feed(Heard(trio.current_time(), peer, announcement))
-
-    async def answer_ledger(self, incoming: Incoming) -> Answer:
-        """Handle one cast of the `ledger` service. A call is a probe, and gets an empty reply."""
-        if incoming.message is not None:
-            message = decode_message_untrusted(incoming.message)
-            self._prober.heard(incoming.peer)
-            self._take(incoming.peer, message)
-        return Answer()
-
-    async def answer_restart(self, incoming: Incoming) -> Answer:
-        """Handle one cast of the `restart` service. A member with a quorum tells restarted nodes that the run is live."""
-        message = decode_restart_untrusted(incoming.message)
-        record = self.ledger.record
-        if self.ledger.member is not None and record is not None:
-            if isinstance(message, Running) and not self.draining:
-                self.merging.told(incoming.peer, message.record)
-            self.rollback.heard(incoming.peer, message, record)
-        elif self.restarting is not None and not isinstance(message, GoBack):
-            self.restarting.heard(incoming.peer, message)
-        return Answer()
-
-    async def answer_stage(self, incoming: Incoming) -> Answer:
-        """Answer one call of the `stage` service."""
-        if self.host is None:
-            call = stage_call_untrusted(incoming.message)
-            if self.ledger.member is not None and isinstance(call, SettleCall | ClaimCall):
-                tally = TallyHost(self._grants, lambda: self.ledger)
-                return tally.answer_question(incoming.peer, call)
-            raise Refusal("not-here", "this node hosts no stage yet", 0.25)
-        incoming.timeout.deadline += self.settings.work_s_max
-        return await self.host.answer(incoming)
-
-    async def answer_push(self, incoming: Incoming) -> Answer:
-        """Answer one call of the `stage-push` service. An empty call is a trainer's probe."""
-        return Answer() if incoming.message is None else await self.answer_stage(incoming)
-
-    async def answer_state(self, incoming: Incoming) -> Answer:
-        """Answer one call of the `state` service: for the hosted stage, an export, the best model or the initial checkpoint."""
-        if self.initial is not None and self.initial.is_asked(incoming.message):
-            return await self.initial.snapshots.answer(incoming)
-        part = decode_untrusted(StateCall, incoming.message).part
-        if part.startswith(PINNED_PREFIX):
-            return await self.state.pinned.answer(incoming)
-        if part.startswith(BEST_PREFIX):
-            return await self._best_snapshots.answer(incoming)
-        return await self.snapshots.answer(incoming)
-
-    async def answer_start(self, incoming: Incoming) -> Answer:
-        """Answer one call of the `start` service."""
-        if self.initial is None:
-            raise Refusal("not-here", "this run starts at step 0")
-        return await self.initial.answer(incoming)
-
-    def knows(self, peer: PeerID) -> bool:
-        """Return whether records are to be expected from this peer."""
-        restarting = self.restarting
-        record = self.ledger.record
-        if restarting is not None and restarting.core.listens_to(peer):
-            return True
-        looked_for = record is not None and any(peer in fork.absent for fork in record.forks)
-        return looked_for or self.ledger.knows(peer)
-
-    @property
-    def diverged(self) -> str:
-        """A description of the divergence that has halted the run, or an empty string."""
-        what = self.state.diverged or (self.host.diverged if self.host is not None else "")
-        if not what and not self.shell.diverged:
-            return ""
-        what = what or "a stage reports an overflow"
-        step = self._last.step if self._last is not None else 0
-        return (
-            f"training has diverged in step {step + 1} ({what}) and is halted; no peer is at fault."
-            f" `murmura export PATH` writes the last finite state; {remedy(self.run_spec)}"
-        )
-
-    def counts_on(self, peer: PeerID) -> bool:
-        """Return whether a peer is known to be a member, or a trainer that holds a lease."""
-        if peer in self.ledger.view:
-            return True
-        if self.ledger.lead is not None and self.ledger.lead.leases.held_by(peer):
-            return True
-        return self.host is not None and peer in self.host.trainers
-
-    def peer_unreachable(self, peer: PeerID) -> None:
-        """Probe a peer to which no stream could be opened, before suspecting it."""
-        self._look_into(peer)
-
-    def hung_up(self, peer: PeerID) -> None:
-        """Probe a member or trainer whose stream has ended, which detects a crash long before a timeout."""
-        if self.counts_on(peer):
-            self._look_into(peer, may_be_slow=True)
-
-    def _look_into(self, peer: PeerID, *, may_be_slow: bool = False) -> None:
-        if self._nursery is not None and not self._over and peer != self.me:
-            self._prober.look_into(peer, self._nursery, may_be_slow=may_be_slow)
-
-    def _found_false(self, peer: PeerID) -> None:
-        self.found_false += 1
-        self.feed(FoundFalse(trio.current_time(), peer))
-
-    # --- events and effects ---
-
     def feed(self, event: AnyEvent) -> None:
         """Pass an event to the cores, and execute their effects before anything else runs."""
         self._driver.feed(event)
@@ -544,39 +392,6 @@ class PipelinePeer:
         ledger = self.ledger
         for effect in ledger.handle(event):
             self._do(effect)
-
-    def _take(self, peer: PeerID, message: Message) -> None:
-        if self._founder or self._is_muted:
-            return
-        now_s = trio.current_time()
-        if isinstance(message, Lease) and peer in self.ledger.view:
-            self.feed(LeaseReceived(now_s, peer, message))
-        self.feed(Received(now_s, peer, message))
-
-    def _signed(self, trainer: PeerID, lease: Lease) -> Lease:
-        said = statement(self.run_spec.phase_id, trainer, lease.grant(self.me))
-        return dataclasses.replace(lease, signature=self._sign(said))
-
-    def _send(self, effect: Send) -> None:
-        if isinstance(effect.message, Lease):
-            effect = Send(effect.peer, self._signed(effect.peer, effect.message))
-        if effect.peer != self.me:
-            self._caller.cast_nowait(effect.peer, LEDGER_SERVICE, encode_message(effect.message))
-            return
-        now_s = trio.current_time()
-        if isinstance(effect.message, Lease):
-            self.feed(LeaseReceived(now_s, self.me, effect.message))
-        self.feed(Received(now_s, self.me, effect.message))
-
-    def _do_trainer(self, effect: TrainerEffect) -> None:
-        match effect:
-            case Send():
-                self._send(effect)
-            case AskStage() | AskSettle() | AskClaim() | CancelCall() | ReleaseTensors():
-                assert self._nursery is not None
-                self.shell.perform(effect, self._nursery)
-            case _:
-                assert_never(effect)
 
     def _do(self, effect: Effect) -> None:
         match effect:
@@ -604,8 +419,6 @@ class PipelinePeer:
             case _:
                 assert_never(effect)
 
-    # --- time ---
-
     def _tick(self, now_s: float) -> None:
         self.ledger.speed = self.host.microbatches_per_second if self.host is not None else 0.0
         if now_s >= self.ledger.wake_at_s and not self._is_muted:
@@ -621,73 +434,121 @@ class PipelinePeer:
         ledger_s = trio.current_time() + _MUTED_S if self._is_muted else self.ledger.wake_at_s
         return min(ledger_s, self.trainer.wake_at_s)
 
-    # --- resuming from disk ---
+    # --- 1. the leader leases microbatches to trainers that have the data ---
 
-    @property
-    def _is_muted(self) -> bool:
-        """Whether a new term may be about to start. The ledger then neither asks to join nor accepts an admission."""
-        return self._beginning or (self.restarting is not None and self.restarting.mutes_ledger)
+    def train_on(self, dataset: Sampler) -> None:
+        """Start training. The trainer requests leases from now on."""
+        self.shell.dataset = dataset
+        self.trainer.paused = False
 
-    def _begin_again(self, record: Record, claim: Offer) -> None:
-        assert self._nursery is not None
-        self._beginning = True
-        self._nursery.start_soon(self._load_and_begin, record, claim)
-
-    async def _load_and_begin(self, record: Record, claim: Offer) -> None:
-        """Load the checkpoint from which a term resumes, and become a member by its first record."""
-        assert self._restart_options is not None
-        assert self.restarting is not None
-        await self.restarting.begins()
-        holds: HeldState | None = None
-        tensors = await self._restart_options.load(claim)
-        if tensors is not None:
-            holds = await self.state.resume(claim.stage, tensors, record.epoch)
-        log.warning(
-            "term %s started: step=%d members=%d",
-            shown(record.epoch),
-            record.step,
-            len(record.members),
-        )
-        self.ledger = self._new_ledger(holds, begins_with=record)
-        self._beginning = False
-        for effect in self.ledger.start():
-            self._do(effect)
-        self.feed(ContactsFound(trio.current_time(), self._contacts))
-
-    # --- membership ---
-
-    def _new_ledger(self, holds: HeldState | None, begins_with: Record | None = None) -> Ledger:
-        incarnation = self._rng.getrandbits(62) if begins_with is None else self._incarnation
-        return Ledger(
-            self.me,
-            incarnation,
-            self.settings,
-            random.Random(self._rng.getrandbits(64)),
-            founder=self._founder,
-            observer=self._observer,
-            stage=self._wanted_stage,
-            fits=self._fits,
-            holds=holds,
-            begins_with=begins_with,
-            now_s=trio.current_time(),
-            is_relayed=lambda peer: peer != self.me and self.trainer.is_relayed(peer),
-        )
-
-    async def _found(self) -> None:
-        """Create the run. Earlier requests to join are ignored, and their senders retry."""
-        if self.initial is None:
-            await self.state.found(self._wanted_stage or 0)
-        self._founder = False
-        for effect in self.ledger.start():
-            self._do(effect)
-        if self.initial is not None:
-            # Load it like any other initial member, because parts that are not on this disk may come from others.
+    async def follow_data(self, prefetch: Prefetch) -> None:
+        """Prepare the coming steps' data, and take no leases while that of the next one is missing."""
+        while True:
             record = self.ledger.record
-            assert record is not None
-            self.state.admitted(Admitted(record, self._wanted_stage or 0, (), synced=True))
+            moved_on = self._moved_on
+            if record is not None and not prefetch.advance(record.step + 1):
+                self.trainer.paused = True
+                await prefetch.ready_soon(record.step + 1)
+            else:
+                self.trainer.paused = self.draining or self._sending_last_record
+                await moved_on.wait()
 
-    def _other_members(self) -> list[PeerID]:
-        return [peer for peer in self.ledger.view if peer != self.me]
+    def _send(self, effect: Send) -> None:
+        if isinstance(effect.message, Lease):
+            effect = Send(effect.peer, self._signed(effect.peer, effect.message))
+        if effect.peer != self.me:
+            self._caller.cast_nowait(effect.peer, LEDGER_SERVICE, encode_message(effect.message))
+            return
+        now_s = trio.current_time()
+        if isinstance(effect.message, Lease):
+            self.feed(LeaseReceived(now_s, self.me, effect.message))
+        self.feed(Received(now_s, self.me, effect.message))
+
+    def _signed(self, trainer: PeerID, lease: Lease) -> Lease:
+        said = statement(self.run_spec.phase_id, trainer, lease.grant(self.me))
+        return dataclasses.replace(lease, signature=self._sign(said))
+
+    async def answer_ledger(self, incoming: Incoming) -> Answer:
+        """Handle one cast of the `ledger` service. A call is a probe, and gets an empty reply."""
+        if incoming.message is not None:
+            message = decode_message_untrusted(incoming.message)
+            self._prober.heard(incoming.peer)
+            self._take(incoming.peer, message)
+        return Answer()
+
+    def _take(self, peer: PeerID, message: Message) -> None:
+        if self._founder or self._is_muted:
+            return
+        now_s = trio.current_time()
+        if isinstance(message, Lease) and peer in self.ledger.view:
+            self.feed(LeaseReceived(now_s, peer, message))
+        self.feed(Received(now_s, peer, message))
+
+    # --- 2. the trainer calls one replica of each stage ---
+
+    def _do_trainer(self, effect: TrainerEffect) -> None:
+        match effect:
+            case Send():
+                self._send(effect)
+            case AskStage() | AskSettle() | AskClaim() | CancelCall() | ReleaseTensors():
+                assert self._nursery is not None
+                self.shell.perform(effect, self._nursery)
+            case _:
+                assert_never(effect)
+
+    # --- 3. a stage computes the call, and counts its gradient ---
+
+    async def answer_stage(self, incoming: Incoming) -> Answer:
+        """Answer one call of the `stage` service."""
+        if self.host is None:
+            call = stage_call_untrusted(incoming.message)
+            if self.ledger.member is not None and isinstance(call, SettleCall | ClaimCall):
+                tally = TallyHost(self._grants, lambda: self.ledger)
+                return tally.answer_question(incoming.peer, call)
+            raise Refusal("not-here", "this node hosts no stage yet", 0.25)
+        incoming.timeout.deadline += self.settings.work_s_max
+        return await self.host.answer(incoming)
+
+    async def answer_push(self, incoming: Incoming) -> Answer:
+        """Answer one call of the `stage-push` service. An empty call is a trainer's probe."""
+        return Answer() if incoming.message is None else await self.answer_stage(incoming)
+
+    def _open_host(self, stage: HostedStage) -> StageHost:
+        return StageHost(
+            self.run_spec,
+            stage,
+            compute=self._compute,
+            codec=self._codec,
+            direct_transfer=self.direct_transfer,
+            counters=self.counters,
+            grants=self._grants,
+            ledger=lambda: self.ledger,
+            changed=lambda broken: self.feed(TallyChanged(trio.current_time(), broken)),
+            refuses_work=self._refuses_work,
+            text=lambda step: self.shell.dataset_at(step),
+            work=self.progress.work,
+        )
+
+    def _refuses_work(self) -> str | None:
+        if not self.draining:
+            return self.hooks.refuses_work()
+        # A stage's last replica keeps serving until another has the state.
+        return None if self.ledger.asked_to_stay else "this node is leaving"
+
+    # --- 4. a stage's replicas reduce and check their gradients ---
+
+    def _start_reduce(self, effect: StartReduce) -> None:
+        if self.ledger.broken and self.ledger.synced:
+            self._committing.stop()
+            return  # the gradient is unusable; the leader knows, and will fence this member
+        assert self._nursery is not None
+        self._committing.start(effect, self._nursery)
+
+    def _found_false(self, peer: PeerID) -> None:
+        self.found_false += 1
+        self.feed(FoundFalse(trio.current_time(), peer))
+
+    # --- 5. a record commits the step, and `ApplyStep` updates the stage ---
 
     def _learned(self, record: Record) -> None:
         before = self._last.members if self._last is not None else ()
@@ -732,6 +593,144 @@ class PipelinePeer:
         self._said_step_s = now_s
         return logging.INFO
 
+    @property
+    def diverged(self) -> str:
+        """A description of the divergence that has halted the run, or an empty string."""
+        what = self.state.diverged or (self.host.diverged if self.host is not None else "")
+        if not what and not self.shell.diverged:
+            return ""
+        what = what or "a stage reports an overflow"
+        step = self._last.step if self._last is not None else 0
+        return (
+            f"training has diverged in step {step + 1} ({what}) and is halted; no peer is at fault."
+            f" `murmura export PATH` writes the last finite state; {remedy(self.run_spec)}"
+        )
+
+    # --- joining ---
+
+    def _new_ledger(self, holds: HeldState | None, begins_with: Record | None = None) -> Ledger:
+        incarnation = self._rng.getrandbits(62) if begins_with is None else self._incarnation
+        return Ledger(
+            self.me,
+            incarnation,
+            self.settings,
+            self._new_rng(),
+            founder=self._founder,
+            observer=self._observer,
+            stage=self._wanted_stage,
+            fits=self._fits,
+            holds=holds,
+            begins_with=begins_with,
+            now_s=trio.current_time(),
+            is_relayed=lambda peer: peer != self.me and self.trainer.is_relayed(peer),
+        )
+
+    async def _found(self) -> None:
+        """Create the run. Earlier requests to join are ignored, and their senders retry."""
+        if self.initial is None:
+            await self.state.found(self._wanted_stage or 0)
+        self._founder = False
+        for effect in self.ledger.start():
+            self._do(effect)
+        if self.initial is not None:
+            # Load it like any other initial member, because parts that are not on this disk may come from others.
+            record = self.ledger.record
+            assert record is not None
+            self.state.admitted(Admitted(record, self._wanted_stage or 0, (), synced=True))
+
+    def contacts_found(self, peers: Sequence[PeerID]) -> None:
+        """Record possible members that the DHT or the transport has found."""
+        known = [peer for peer in peers if not self._is_of_what_ended(peer)]
+        if self._given_up is not None:
+            known = list(dict.fromkeys((*self._given_up.theirs.view, *known)))
+        self._contacts = tuple(known)
+        self.feed(ContactsFound(trio.current_time(), self._contacts))
+
+    def _is_of_what_ended(self, peer: PeerID) -> bool:
+        """Return whether a peer may still be in the abandoned history, and so could readmit this node to it."""
+        ended = self._given_up
+        return ended is not None and peer in ended.ours.view and peer not in ended.theirs.view
+
+    def announcement_heard(self, peer: PeerID, announcement: Announcement) -> None:
+        """Handle an announcement from the run's topic."""
+        if self._is_of_what_ended(peer):
+            return
+        self.feed(Heard(trio.current_time(), peer, announcement))
+
+    async def answer_state(self, incoming: Incoming) -> Answer:
+        """Answer one call of the `state` service: for the hosted stage, an export, the best model or the initial checkpoint."""
+        if self.initial is not None and self.initial.is_asked(incoming.message):
+            return await self.initial.snapshots.answer(incoming)
+        part = decode_untrusted(StateCall, incoming.message).part
+        if part.startswith(PINNED_PREFIX):
+            return await self.state.pinned.answer(incoming)
+        if part.startswith(BEST_PREFIX):
+            return await self._best_snapshots.answer(incoming)
+        return await self.snapshots.answer(incoming)
+
+    async def answer_start(self, incoming: Incoming) -> Answer:
+        """Answer one call of the `start` service."""
+        if self.initial is None:
+            raise Refusal("not-here", "this run starts at step 0")
+        return await self.initial.answer(incoming)
+
+    # --- other members ---
+
+    def _other_members(self) -> list[PeerID]:
+        return [peer for peer in self.ledger.view if peer != self.me]
+
+    def knows(self, peer: PeerID) -> bool:
+        """Return whether records are to be expected from this peer."""
+        restarting = self.restarting
+        record = self.ledger.record
+        if restarting is not None and restarting.core.listens_to(peer):
+            return True
+        looked_for = record is not None and any(peer in fork.absent for fork in record.forks)
+        return looked_for or self.ledger.knows(peer)
+
+    def counts_on(self, peer: PeerID) -> bool:
+        """Return whether a peer is known to be a member, or a trainer that holds a lease."""
+        if peer in self.ledger.view:
+            return True
+        if self.ledger.lead is not None and self.ledger.lead.leases.held_by(peer):
+            return True
+        return self.host is not None and peer in self.host.trainers
+
+    def peer_unreachable(self, peer: PeerID) -> None:
+        """Probe a peer to which no stream could be opened, before suspecting it."""
+        self._look_into(peer)
+
+    def hung_up(self, peer: PeerID) -> None:
+        """Probe a member or trainer whose stream has ended, which detects a crash long before a timeout."""
+        if self.counts_on(peer):
+            self._look_into(peer, may_be_slow=True)
+
+    def _look_into(self, peer: PeerID, *, may_be_slow: bool = False) -> None:
+        if self._nursery is not None and not self._over and peer != self.me:
+            self._prober.look_into(peer, self._nursery, may_be_slow=may_be_slow)
+
+    # --- leaving ---
+
+    def drain(self) -> None:
+        """Accept no new work, and leave as soon as a record releases this node. `hooks.left` is then called."""
+        self.draining = True
+        self.trainer.paused = True
+        self.feed(DrainWanted(trio.current_time()))
+
+    async def come_to_rest(self) -> None:
+        """Take part in no further step, and return when those before are decided, applied, and known to the others.
+
+        A checkpoint written afterwards has the newest step. Without a majority, this may never return.
+        """
+        self._stopping = True
+        self.feed(StopWanted(trio.current_time()))
+        while self.ledger.owes_step:
+            await self._moved_on.wait()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.state.settled)
+            if self.ledger.member is not None:  # a released member has already done this
+                nursery.start_soon(self._last_record.say)
+
     def _expelled(self, effect: Expelled) -> None:
         log.warning("no longer a member: reason=%s", effect.reason)
         self._committing.forget()
@@ -762,33 +761,63 @@ class PipelinePeer:
         await self._last_record.say()
         self.hooks.left()
 
-    # --- the stage ---
+    # --- resuming from disk ---
 
-    def _open_host(self, stage: HostedStage) -> StageHost:
-        return StageHost(
-            self.run_spec,
-            stage,
-            compute=self._compute,
-            codec=self._codec,
-            direct_transfer=self.direct_transfer,
-            counters=self.counters,
-            grants=self._grants,
-            ledger=lambda: self.ledger,
-            changed=lambda broken: self.feed(TallyChanged(trio.current_time(), broken)),
-            refuses_work=self._refuses_work,
-            text=lambda step: self.shell.dataset_at(step),
-            work=self.progress.work,
+    def _new_restarting(self, restart: RestartOptions) -> Restarting:
+        return Restarting(
+            RunID(self.run_spec.origin.digest),
+            self.me,
+            self._incarnation,
+            self.settings,
+            restart.found,
+            self._caller,
+            restart.folder,
+            self._new_rng(),
+            new_epoch=restart.new_epoch,
+            gives_way=restart.gives_way,
+            begin=self._begin_again,
+            note=self.hooks.record_learned,
         )
 
-    def _refuses_work(self) -> str | None:
-        if not self.draining:
-            return self.hooks.refuses_work()
-        # A stage's last replica keeps serving until another has the state.
-        return None if self.ledger.asked_to_stay else "this node is leaving"
+    async def answer_restart(self, incoming: Incoming) -> Answer:
+        """Handle one cast of the `restart` service. A member with a quorum tells restarted nodes that the run is live."""
+        message = decode_restart_untrusted(incoming.message)
+        record = self.ledger.record
+        if self.ledger.member is not None and record is not None:
+            if isinstance(message, Running) and not self.draining:
+                self.merging.told(incoming.peer, message.record)
+            self.rollback.heard(incoming.peer, message, record)
+        elif self.restarting is not None and not isinstance(message, GoBack):
+            self.restarting.heard(incoming.peer, message)
+        return Answer()
 
-    def _start_reduce(self, effect: StartReduce) -> None:
-        if self.ledger.broken and self.ledger.synced:
-            self._committing.stop()
-            return  # the gradient is unusable; the leader knows, and will fence this member
+    @property
+    def _is_muted(self) -> bool:
+        """Whether a new term may be about to start. The ledger then neither asks to join nor accepts an admission."""
+        return self._beginning or (self.restarting is not None and self.restarting.mutes_ledger)
+
+    def _begin_again(self, record: Record, claim: Offer) -> None:
         assert self._nursery is not None
-        self._committing.start(effect, self._nursery)
+        self._beginning = True
+        self._nursery.start_soon(self._load_and_begin, record, claim)
+
+    async def _load_and_begin(self, record: Record, claim: Offer) -> None:
+        """Load the checkpoint from which a term resumes, and become a member by its first record."""
+        assert self._restart_options is not None
+        assert self.restarting is not None
+        await self.restarting.begins()
+        holds: HeldState | None = None
+        tensors = await self._restart_options.load(claim)
+        if tensors is not None:
+            holds = await self.state.resume(claim.stage, tensors, record.epoch)
+        log.warning(
+            "term %s started: step=%d members=%d",
+            shown(record.epoch),
+            record.step,
+            len(record.members),
+        )
+        self.ledger = self._new_ledger(holds, begins_with=record)
+        self._beginning = False
+        for effect in self.ledger.start():
+            self._do(effect)
+        self.feed(ContactsFound(trio.current_time(), self._contacts))

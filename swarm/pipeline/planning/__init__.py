@@ -1,1 +1,1 @@
-"""Memory, traffic and speed of a pipeline, for placement and for `murmura plan`."""
+"""Memory, traffic and speed of a pipeline, as forecast and as measured."""
