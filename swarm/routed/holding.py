@@ -61,7 +61,7 @@ class Holding:
 
     @property
     def problem(self) -> str:
-        return self.replication.problem if self.replication else ""
+        return self.replication.core.problem if self.replication else ""
 
     async def set_published(self, *, published: bool) -> int:
         """See `swarm.mode.Publishing`."""

@@ -156,10 +156,10 @@ class RoutedMode:
         """See `swarm.mode.StoresResults`."""
         replication = self._holding.replication
         own = self._holding.own
-        if replication is None or (replication.has_stored_own and not self._unpublished):
+        if replication is None or (replication.core.has_stored_own and not self._unpublished):
             return {}
         what = "your withdrawal" if own and own.is_withdrawal else "your expert"
-        return {what: self._disk_error or replication.problem or "there was no time left"}
+        return {what: self._disk_error or replication.core.problem or "there was no time left"}
 
     async def drain(self, deadline_s: float) -> None:
         """Stop training, and let a connected member copy this node's card if none has it."""
