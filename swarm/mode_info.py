@@ -233,6 +233,8 @@ class ModeInfo:
     """Number of nodes required to start training."""
     stages: Callable[[RunSpec], int] = lambda run: 0
     """The stages that must all be online to train a step; 0 if a node can train alone."""
+    weights_sha256: Callable[[RunSpec], str] = lambda run: ""
+    """The hash with which a node verifies one stage's weights; empty if it needs whole files."""
     round_steps_max: Callable[[RunSpec], int] = lambda run: 1
     """How far a member's step may be ahead of the state that all members have."""
     unused_settings: Callable[[RunSpec], UnusedSettings] = lambda run: iter(())

@@ -15,6 +15,7 @@ from murmura.node.files.run_end import RunEnd
 from murmura.node.files.shards import ShardSupply
 from murmura.node.files.sharing import share_files
 from murmura.node.files.transfers import Transfers
+from murmura.node.modes import info_of
 from murmura.node.run import model_store
 from murmura.node.run.file import options_of
 from murmura.node.run.file_places import MODEL, text_from_members
@@ -86,8 +87,8 @@ class RunFiles:
         self._fetched: set[Path] = set()
         self._is_restoring = False
         """Training continues meanwhile, so nothing is reported as missing."""
-        is_split = getattr(run.table, "stages", 1) > 1
-        self._weights_sha256: str = getattr(run.table, "weights_sha256", "") if is_split else ""
+        info = info_of(run.mode)
+        self._weights_sha256 = info.weights_sha256(run) if info.stages(run) > 1 else ""
         self._sparse: SparseModel | None = None
         needs_shards = run.data.is_streamed and transfers.config.train
         self.shards = ShardSupply(transfers, run, self.end) if needs_shards else None

@@ -11,6 +11,7 @@ import trio
 from murmura.node.files.run_end import RunEnd
 from murmura.node.files.sharing import serve_shards, shard_exchange
 from murmura.node.files.transfers import Transfers
+from murmura.node.modes import info_of
 from murmura.protocols.run import RunSpec, ShardsSpec
 from murmura.protocols.run.files import NamedFile
 from murmura.swarm.data.shards.feed import NEXT_SHARDS, Feed, in_thread
@@ -81,7 +82,8 @@ class ShardSupply:
             await trio.sleep(_POLL_S)
 
     def _open(self, shards: tuple[NamedFile, ...]) -> Opening:
-        parameters = trained_numbers(self._run) // getattr(self._run.table, "stages", 1)
+        stages = info_of(self._run.mode).stages(self._run)
+        parameters = trained_numbers(self._run) // max(1, stages)
         return Opening(
             self._run,
             shards,

@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from murmura.node.files.transfers import Transfers
+from murmura.node.modes import info_of
 from murmura.node.run.file import options_of
 from murmura.node.run.file_places import OWN_TEXT, text_from_members, who_gets
 from murmura.protocols.run import RunSpec, ShardsSpec
@@ -113,7 +114,7 @@ async def _offer_model(transfers: Transfers, run: RunSpec, model: ModelDirectory
     missing = [file for file in files if not await given.serves(file.sha256)]
     if missing and await trio.Path(folder, PARTIAL_LIST).exists():
         weights = sorted(file for file in files if is_weight_file(file.name))
-        digest = getattr(run.table, "weights_sha256", "")
+        digest = info_of(run.mode).weights_sha256(run)
         manifests = await trio.to_thread.run_sync(stored_manifests, folder, weights, digest)
         for file, manifest in zip(weights, manifests, strict=False):
             given.offer_sparse(folder / (file.name + SPARSE_SUFFIX), manifest)

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.kinds.models.registry import model_kind
@@ -153,6 +153,7 @@ INFO: Final = ModeInfo(
     load=load,
     nodes_to_start=nodes_to_start,
     stages=lambda run: pipeline_of(run).stages,
+    weights_sha256=lambda run: run.settings(PipelineSpec).weights_sha256,
     last_members=last_members,
     waits_for=waits_for,
     history_files=("records.*", "vote.*"),

@@ -11,6 +11,7 @@ import trio
 
 from murmura.node.control.server import Handler, Params
 from murmura.node.errors import ControlError
+from murmura.node.modes import info_of
 from murmura.node.participation.participation import Participation
 from murmura.node.services import Generating
 from murmura.protocols.staged_inference.route import GenerationError
@@ -46,7 +47,7 @@ async def _explaining(
 async def _describe(participation: Participation, params: Params) -> dict[str, Any] | None:
     """Return None for a run without stages."""
     run = participation.membership.spec
-    if run is None or not hasattr(run.table, "stages"):
+    if run is None or not info_of(run.mode).stages(run):
         return None
     model = participation.local_run().model
     return {
