@@ -19,6 +19,8 @@ from murmura.swarm.mode_info import NodeOptions
 def context_of(participation: Participation, run: RunSpec | None = None) -> RunContext:
     """Return the context that a mode receives. `run` includes this machine's local details."""
     machine = participation.machine
+    remembered = set(map(check_address, participation.membership.remembered))
+    allowlist = participation.allowlist
     return RunContext(
         run=run or participation.run,
         signer=machine.signer,
@@ -38,15 +40,11 @@ def context_of(participation: Participation, run: RunSpec | None = None) -> RunC
         checkpoints=participation.checkpoints,
         unix_s=machine.network.unix_s,
         is_relayed=machine.is_relayed,
-        members_known=len(
-            set(map(check_address, participation.membership.remembered)) - {machine.peer_id}
-        ),
+        members_known=len(remembered - {machine.peer_id}),
         contributions=participation.ledger,
         name=machine.config.name,
-        excludes=lambda peer: (
-            machine.banning.is_banned(peer) or participation.allowlist.refuses(peer)
-        ),
-        is_expelled=lambda peer: peer in participation.allowlist.access.banned,
+        excludes=lambda peer: machine.banning.is_banned(peer) or allowlist.refuses(peer),
+        is_expelled=lambda peer: peer in allowlist.access.banned,
         files=participation.transfers.given,
     )
 

@@ -19,7 +19,6 @@ class DutyService:
 
     def __init__(self, participation: Participation, duty: Duty) -> None:
         self._participation = participation
-        self._machine = participation.machine
         self.duty = duty
         self.endpoints = participation.phase_endpoints(duty.limits)
         """The mode takes these over, with the streams that members have open."""
@@ -35,11 +34,11 @@ class DutyService:
             nursery.cancel_scope.cancel()
 
     async def _work(self, *, task_status: trio.TaskStatus[None]) -> None:
-        machine = self._machine
+        nice = self._participation.machine.config.nice
         caller = self._participation.phase_caller(self.duty.limits)
         try:
             async with (
-                ComputeThread(self.name, nice=machine.config.nice) as thread,
+                ComputeThread(self.name, nice=nice) as thread,
                 trio.open_nursery() as nursery,
             ):
                 await nursery.start(caller.run)

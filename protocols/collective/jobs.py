@@ -54,11 +54,8 @@ class Jobs:
         if self.must_roll_back:
             return RollBack()
         for index, fragment in enumerate(state.fragments):
-            if (
-                fragment.trained
-                and fragment.round == "none"
-                and final_rounds.ended_without_us(state, fragment)
-            ):
+            has_unsent_work = fragment.trained and fragment.round == "none"
+            if has_unsent_work and final_rounds.ended_without_us(state, fragment):
                 return TakeOuter(index)
             if fragment.round == "arrived" and (job := self._planning.apply(index)):
                 return job
@@ -129,7 +126,7 @@ class Jobs:
             self.must_roll_back = True
             return
         self._broken = 0 if finite else self._broken + 1
-        self.must_roll_back = self.must_roll_back or self._broken >= BROKEN_MAX
+        self.must_roll_back |= self._broken >= BROKEN_MAX
         if finite:
             for fragment in state.fragments:
                 fragment.trained += 1

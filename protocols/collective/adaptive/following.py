@@ -61,11 +61,8 @@ class Following:
         (theirs,) = status.fragments
         if theirs.version < self._roster.standby_until:
             return True
-        if (
-            assignment.lacks_data
-            and status.step
-            and ours.version < theirs.version < self._next_look
-        ):
+        is_close = ours.version < theirs.version < self._next_look
+        if assignment.lacks_data and status.step and is_close:
             return True
         if assignment.only_follows and not status.step and theirs.lines[0] == ours.lineage_hash:
             return True
@@ -76,10 +73,8 @@ class Following:
     @property
     def _next_look(self) -> int:
         """The version that a peer without data fetches next, so as not to download every round."""
-        return min(
-            self._assignment.budget.steps,
-            self._assignment.fragment.version + self._state.round_steps,
-        )
+        version = self._assignment.fragment.version + self._state.round_steps
+        return min(self._assignment.budget.steps, version)
 
     def _is_alongside(self, status: PeerStatus) -> bool:
         state = self._state

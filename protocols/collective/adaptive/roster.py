@@ -39,13 +39,10 @@ class Roster:
 
     def members(self) -> list[PeerID]:
         """Return the other members of the plan that are still in the run, and train."""
+        version = self._assignment.fragment.version
         names = {share.name for share in self._assignment.plan.shares}
         peers = (peer for peer in self._state.contacts if peer not in self._state.progress.apart)
-        peers = (
-            peer
-            for peer in peers
-            if not self.activity.is_idle(peer, self._assignment.fragment.version)
-        )
+        peers = (peer for peer in peers if not self.activity.is_idle(peer, version))
         return [peer for peer in peers if not names or member_name(peer) in names]
 
     def expected(self) -> frozenset[PeerID]:
@@ -108,19 +105,14 @@ class Roster:
         if not self.standby_until:
             return self._state.step
         heard = [self.heard[peer].version for peer in self.members() if peer in self.heard]
-        return min(
-            self._assignment.budget.steps,
-            max(self._state.step, statistics.median_low(heard or [0])),
-        )
+        reached = max(self._state.step, statistics.median_low(heard or [0]))
+        return min(self._assignment.budget.steps, reached)
 
     @property
     def stands_still(self) -> bool:
         """Whether the members have made no progress for long, as seen by a peer without a share."""
-        if (
-            self._assignment.share is not None
-            or self._assignment.is_over
-            or self._state.progress.is_fetching
-        ):
+        assignment = self._assignment
+        if assignment.share is not None or assignment.is_over or self._state.progress.is_fetching:
             return False
         return self._state.now_s >= self.still_at_s
 
@@ -133,9 +125,8 @@ class Roster:
     @property
     def silent_s(self) -> float:
         """How long working members may take to announce a round."""
-        return (
-            min(SILENT_MAX_S, 3 * self._assignment.plan.round_s) + self._state.spec.gather_ceiling_s
-        )
+        rounds_s = min(SILENT_MAX_S, 3 * self._assignment.plan.round_s)
+        return rounds_s + self._state.spec.gather_ceiling_s
 
     # --- seats, in a run with more peers than one group holds ---
 
@@ -146,9 +137,8 @@ class Roster:
     @property
     def seats(self) -> set[bytes]:
         """Peers on standby keep their seats, or the planner would have to try every other peer."""
-        return {item.name for item in self._assignment.plan.shares} | {
-            item.name for item in self._assignment.plan.standby
-        }
+        plan = self._assignment.plan
+        return {item.name for item in plan.shares} | {item.name for item in plan.standby}
 
     @property
     def is_in_plan(self) -> bool:

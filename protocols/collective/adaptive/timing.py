@@ -37,9 +37,8 @@ class Timing:
         if assignment.share:
             return self._is_share_due(assignment.share)
         if self._membership.needs_invitation:
-            return not (self._membership.sleeps or assignment.lacks_data) and bool(
-                self.called_version()
-            )
+            can_join = not (self._membership.sleeps or assignment.lacks_data)
+            return can_join and bool(self.called_version())
         return self._is_entry_due()
 
     def next_version(self) -> int:
@@ -50,25 +49,17 @@ class Timing:
         assignment = self._assignment
         version = assignment.plan.version
         fragment = assignment.fragment
-        ends_run = version >= assignment.budget.steps and (
-            assignment.is_outside or assignment.lacks_data
-        )
+        ends_run = assignment.is_last_round and (assignment.is_outside or assignment.lacks_data)
         if ends_run or (assignment.lacks_data and not self._roster.expected()):
             version = max(self._state.step, fragment.version + 1)
         return max(version, fragment.round_version + 1)
 
     def called_version(self) -> int:
         """Return the version under which others have begun this round, or 0."""
-        fragment = self._assignment.fragment
-        valid = range(
-            self.next_version(),
-            self._assignment.plan.version + RETRIES + self._state.rejected_in_row,
-        )
-        calls = (
-            call.version
-            for call in self._roster.heard.values()
-            if call.line == fragment.lineage_hash
-        )
+        lineage_hash = self._assignment.fragment.lineage_hash
+        end = self._assignment.plan.version + RETRIES + self._state.rejected_in_row
+        valid = range(self.next_version(), end)
+        calls = (call.version for call in self._roster.heard.values() if call.line == lineage_hash)
         return max((version for version in calls if version in valid), default=0)
 
     def gathering(self, checks_s: float) -> Gathering:
@@ -101,37 +92,27 @@ class Timing:
     def _is_share_due(self, share: Share) -> bool:
         state = self._state
         assignment = self._assignment
-        if (
-            assignment.data.is_late(state.now_s)
-            and assignment.fresh < share.target
-            and assignment.work.backlog
-        ):
+        is_done = assignment.fresh >= share.target or not assignment.work.backlog
+        if assignment.data.is_late(state.now_s) and not is_done:
             return self._is_due_without_data()
-        is_idle = (
-            not (assignment.plan.shares or share.target)
-            and assignment.first_worker in state.contacts
-        )
         silent_at_s = assignment.planned_s + SILENT_MAX_S
-        if (
-            is_idle
-            and assignment.misses == 1
-            and not self.called_version()
-            and state.now_s < silent_at_s
-        ):
+        if self._awaits_first_worker(share) and state.now_s < silent_at_s:
             state.waits_until_s = silent_at_s  # we cannot know how long the first step takes
             return False
-        if (
-            assignment.fresh >= share.target
-            or not assignment.work.backlog
-            or self._keeps_joiner_waiting
-        ):
+        if is_done or self._keeps_joiner_waiting:
             return True
         # An early announcement cannot cut our work short, and the last round has no successor.
         needed = 1.0 if assignment.is_last_round else 0.5
         is_late = state.now_s - assignment.planned_s >= needed * assignment.plan.round_s
-        return bool(assignment.fresh and self.called_version()) and (
-            is_late or assignment.fresh >= needed * share.target
-        )
+        has_enough = is_late or assignment.fresh >= needed * share.target
+        return has_enough and bool(assignment.fresh and self.called_version())
+
+    def _awaits_first_worker(self, share: Share) -> bool:
+        """Tell whether we have no samples in the first round, and have tried it once in vain."""
+        assignment = self._assignment
+        if assignment.plan.shares or share.target or assignment.misses != 1:
+            return False
+        return assignment.first_worker in self._state.contacts and not self.called_version()
 
     def _is_due_without_data(self) -> bool:
         """Submit what we have when others begin the round, or when it should have ended."""

@@ -54,10 +54,11 @@ class PlannedWorkload(Workload):
         self, context: RunContext, replica: Replica, averager: Averager, options: PeerOptions
     ) -> None:
         run = context.run
+        self._budget = budget_of(run)
         core = adaptive_collective(
             context.me,
             replica.spec,
-            budget_of(run),
+            self._budget,
             options,
             first_step=run.first_step,
             is_streamed=run.data.is_streamed,
@@ -67,9 +68,7 @@ class PlannedWorkload(Workload):
         self._assignment = core.planning.assignment
         self._roster = core.planning.roster
         self._prefetch = Prefetch(context.source, core, run) if run.data.is_streamed else None
-        self._throughput = Throughput(
-            self._assignment.budget.batch, self._run.training.evaluate_every
-        )
+        self._throughput = Throughput(self._budget.batch, self._run.training.evaluate_every)
         self._plan = self._assignment.plan
         """The plan before the latest event."""
         self._group_evaluates = self._was_shared = False
@@ -79,7 +78,7 @@ class PlannedWorkload(Workload):
         recent = self._throughput.recent
         progress = replace(
             progress,
-            steps_per_second=recent / self._assignment.budget.batch if recent else None,
+            steps_per_second=recent / self._budget.batch if recent else None,
             speedup=self._overall_speedup if self.core.finished else self._recent_speedup,
         )
         if self._assignment.lacks_data:
@@ -97,13 +96,11 @@ class PlannedWorkload(Workload):
                 waiting_for="a seat in the group (on standby: the run has more peers than `group_max`)",
             )
         if until := self._roster.standby_until:
-            what = (
-                "the final model" if until >= self._assignment.budget.steps else f"step {until:,}"
-            )
+            what = "the final model" if until >= self._budget.steps else f"step {until:,}"
             return replace(
                 progress,
                 role="standby",
-                step=min(self._roster.run_step, self._assignment.budget.steps - 1),
+                step=min(self._roster.run_step, self._budget.steps - 1),
                 samples_per_second=None,
                 resting=True,
                 waiting_for=f"{what} (on standby: averaging with this machine costs more time than it saves)",
@@ -116,7 +113,7 @@ class PlannedWorkload(Workload):
         plan = self._assignment.plan
         share = None if self.core.finished else self._assignment.share
         return {
-            "run_samples": self._assignment.budget.samples,
+            "run_samples": self._budget.samples,
             "run_samples_done": plan.done,
             "run_samples_per_second": self._throughput.recent,
             "alone_samples_per_second": self._throughput.alone(self._assignment.work.cost),
@@ -159,7 +156,7 @@ class PlannedWorkload(Workload):
     def observe(self, event: CollectiveEvent) -> None:
         plan = self._assignment.plan
         before = self._plan
-        self._plan = self._assignment.plan
+        self._plan = plan
         if isinstance(event, StateAdopted) and event.finite:
             self._throughput.jumped()
         if isinstance(event, MeanApplied):
@@ -168,12 +165,9 @@ class PlannedWorkload(Workload):
             self._averager.expect(self.core.planning.gathering)
             if self._prefetch:
                 self._prefetch.follow()
-        if isinstance(event, MeanApplied) or self._roster.standby_until:
-            done = (
-                self._roster.run_step * self._assignment.budget.batch
-                if self._roster.standby_until
-                else plan.done
-            )
+        is_on_standby = bool(self._roster.standby_until)
+        if isinstance(event, MeanApplied) or is_on_standby:
+            done = self._roster.run_step * self._budget.batch if is_on_standby else plan.done
             self._throughput.advanced(event.now_s, done, len(plan.shares))
             self._was_shared |= self._is_shared
 
@@ -215,9 +209,7 @@ class PlannedWorkload(Workload):
 
         It does so when it has grown, and at an interval that keeps the cost in proportion.
         """
-        interval = (
-            self._run.training.evaluate_every * self._assignment.budget.batch * len(plan.shares)
-        )
+        interval = self._run.training.evaluate_every * self._budget.batch * len(plan.shares)
         has_grown = 0 < len(before.shares) < len(plan.shares)
         return bool(interval) and (has_grown or plan.done // interval > before.done // interval)
 
