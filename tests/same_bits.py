@@ -1,14 +1,17 @@
 """`python -m tests.same_bits COMMIT`: check that a restructuring has not changed any result.
 
 Each variant of the collective mode plays the same scripted rounds in this checkout and in COMMIT,
-in virtual time: a peer joins late, one is killed and one stops, and both return. The final models
-must have the same bits. Prints one JSON object, and exits with 1 if any differ.
+in virtual time: a peer joins late, one is killed and one stops, and both return. In the other
+modes, whose exchanges depend on timing, one real daemon trains alone. The final models must have the
+same bits. Prints one JSON object, and exits with 1 if any differ.
 """
 
 import hashlib
 import itertools
 import json
 import os
+import re
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -23,10 +26,13 @@ from safetensors.torch import load_file
 from benchmarks.week.runs import setting_of
 from benchmarks.week.volunteer import Volunteer
 from benchmarks.week.week import in_world
+from murmura.node.control.local import LocalNode
+from murmura.node.host.identity import Identity
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.collective.settings import CollectiveSpec
 from tests.node.script import test_attach
 from tests.node.script.scripts import play
+from tests.swarm.data.corpus.runs import edited
 
 ROOT = Path(__file__).resolve().parents[1]
 TABLES = {
@@ -35,6 +41,15 @@ TABLES = {
     "one_byte": CollectiveSpec(local_steps=8, method="one_byte"),
 }
 KINDS = (*TABLES, "fragments", "shared", "reserve", "own data", "lion")
+ALONE = {
+    "gossip": {},
+    "routed": {},
+    "pipeline": {"stages": 1, "microbatches": 1, "evaluation_samples": 8, "batch": 8},
+    "moe": {"noise": 0.0},
+}
+"""Changes to each run: several microbatches are summed in any order, and gate noise has no seed."""
+PYTHON = (sys.executable, "-S", "-P")
+"""-S skips murmura.pth, which would resolve the package names to the installed checkout."""
 
 
 def digest(tensors):
@@ -87,22 +102,54 @@ def results(folder):
     return found | {"attached": attached(folder)}
 
 
-def results_of(checkout, folder):
-    # -S skips murmura.pth, which would resolve the package names to the installed checkout.
+def trained_alone(checkout, state_dir):
+    """Return the digests of what a daemon exports. Gossip derives its seed from the identity."""
+    copy = shutil.copytree(state_dir, tempfile.mkdtemp(dir=state_dir.parent), dirs_exist_ok=True)
+    model = Path(copy, "export")
+    command = [*PYTHON, "-m", "murmura"]
+    environ = environment_of(checkout)
+    flags = (str(state_dir / "run.toml"), "--threads", "1")
+    with LocalNode(Path(copy), *flags, environ=environ, command=command) as node:
+        node.wait_ready()
+        node.wait_until(lambda status: status["services"].get(state_dir.name, {}).get("finished"))
+        subprocess.check_output([*command, "export", model, "--state-dir", copy], env=environ)
+    files = sorted(model.rglob("*.safetensors")) if model.is_dir() else [model]
+    assert files
+    return [digest(load_file(file).values()) for file in files]
+
+
+def write_state_dir(folder, mode):
+    """Return a directory with an identity and a run file."""
+    from tests.contract.runs import write_run  # earlier commits lack it
+
+    state_dir = folder / mode
+    state_dir.mkdir(mode=0o700)
+    Identity.create(state_dir / "identity.key")
+    path, _ = write_run(mode, state_dir, state_dir)
+    text = re.sub(r"layers = \[.*", "", path.read_text())  # of each stage
+    path.write_text(edited(text, **ALONE[mode]))
+    return state_dir
+
+
+def environment_of(checkout):
     path = os.pathsep.join([str(checkout), sysconfig.get_path("purelib")])
-    command = [sys.executable, "-S", "-P", __file__, "--play", folder]
-    return json.loads(subprocess.check_output(command, env=os.environ | {"PYTHONPATH": path}))
+    return os.environ | {"PYTHONPATH": path, "MURMURA_NOTICES": "off"}
+
+
+def results_of(checkout, state_dirs):
+    with tempfile.TemporaryDirectory() as folder:
+        command = [*PYTHON, __file__, "--play", folder]
+        played = json.loads(subprocess.check_output(command, env=environment_of(checkout)))
+    return played | {each.name: trained_alone(checkout, each) for each in state_dirs}
 
 
 def main(commit):
-    with tempfile.TemporaryDirectory() as theirs:
+    with tempfile.TemporaryDirectory() as theirs, tempfile.TemporaryDirectory() as folder:
         archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
         subprocess.run(["tar", "-x", "-C", theirs], input=archive, check=True)
-        found = []
-        for checkout in (theirs, ROOT):
-            with tempfile.TemporaryDirectory() as folder:
-                found.append(results_of(checkout, folder))
-    before, after = found
+        state_dirs = [write_state_dir(Path(folder), mode) for mode in ALONE]
+        before = results_of(theirs, state_dirs)
+        after = results_of(ROOT, state_dirs)
     differing = [kind for kind in before if before[kind] != after[kind]]
     print(json.dumps({"before": before, "after": after, "differing": differing}))  # noqa: T201
     return int(bool(differing))

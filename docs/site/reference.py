@@ -6,13 +6,20 @@ import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from docs.site import api_reference, cli_reference, families_reference, run_file_reference
+from docs.site import (
+    api_reference,
+    cli_reference,
+    families_reference,
+    modes_reference,
+    run_file_reference,
+)
 
 DIRECTORY = Path(__file__).parents[1] / "reference"
 PAGES: dict[str, Callable[[], Iterator[str]]] = {
     "cli.md": cli_reference.page,
     "run-file.md": run_file_reference.page,
     "python.md": api_reference.page,
+    "modes.md": modes_reference.page,
     "families.md": families_reference.page,
 }
 

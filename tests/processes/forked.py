@@ -27,19 +27,31 @@ _LOADED_BEFORE: Final = [
     "murmura.node.training.service",
     "murmura.swarm.gossip.mode",
     "murmura.swarm.pipeline.mode",
+    "murmura.swarm.collective.mode",
+    "tests.contract.launcher",
     "tests.processes.points",
+    "peft.tuners.lora.bnb",
+    "transformers.models.llama.modeling_llama",
 ]
 
 
 class ForkedDaemon(Daemon):
     """A daemon that can be told to die at a point of a step; see tests.processes.points."""
 
-    def __init__(self, state_dir: Path, *flags: str, network: Path | None = None) -> None:
+    def __init__(
+        self,
+        state_dir: Path,
+        *flags: str,
+        network: Path | None = None,
+        program: Callable[[], None] | None = None,
+    ) -> None:
         """
         Args:
           network: the network namespace that it is to live in; None is this machine's own.
+          program: runs in place of `murmura`, without the points.
         """
         self._network = network
+        self._program = program
         super().__init__(state_dir, *flags)
 
     @property
@@ -51,7 +63,7 @@ class ForkedDaemon(Daemon):
         self.witness.mkdir(exist_ok=True)
         files = str(self.out), str(self.log), str(self.witness)
         network = str(self._network or "")
-        return Forked(_be_a_node, (list(arguments), dict(environ), *files, network))
+        return Forked(_be_a_node, (list(arguments), dict(environ), *files, network, self._program))
 
 
 class Forked:
@@ -97,7 +109,13 @@ def _server() -> ForkServerContext:
 
 
 def _be_a_node(
-    arguments: list[str], environ: dict[str, str], out: str, log: str, witness: str, network: str
+    arguments: list[str],
+    environ: dict[str, str],
+    out: str,
+    log: str,
+    witness: str,
+    network: str,
+    program: Callable[[], None] | None,
 ) -> None:
     """Become `murmura` with these arguments. Runs in the new process."""
     if network:
@@ -113,6 +131,9 @@ def _be_a_node(
         os.dup2(opened, descriptor)
         os.close(opened)
     sys.argv = ["murmura", *arguments]
+    if program is not None:
+        program()
+        return
     from murmura.node.cli import main
     from tests.processes.points import install
 

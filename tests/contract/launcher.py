@@ -1,0 +1,66 @@
+"""`murmura` on a machine that has a fault while a file of its name is in the home directory."""
+
+import json
+import math
+import os
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from benchmarks.week.disk import Disks
+from murmura.node.cli.entry import run
+from murmura.swarm.answers import sampled
+from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.learner import sample
+from tests.node.losses import EXPLODED, inject_loss
+
+FULL_DISK = "full-disk"
+DIVERGENCE = "divergence"
+SLOW_STEPS = "slow-steps"
+RESTART = "restart.json"
+_REST_S = 0.2
+
+
+class _DivergingSteps:
+    def __contains__(self, step):
+        return (Path.home() / DIVERGENCE).exists()
+
+
+class _FullFolders:
+    def __iter__(self):
+        if (Path.home() / FULL_DISK).exists():
+            yield Path.home()
+
+
+def _rest_after_steps(patch):
+    apply = HostedModule.apply
+
+    def resting(*args, **named):
+        if (Path.home() / SLOW_STEPS).exists():
+            time.sleep(_REST_S)
+        return apply(*args, **named)
+
+    patch.setattr(HostedModule, "apply", resting)
+
+
+def _exit_for_restart(executable, command_line):
+    """A pause or an amendment re-executes the daemon. Forking it again saves seconds of imports."""
+    (Path.home() / RESTART).write_text(json.dumps([command_line[1:], dict(os.environ)]))
+    os._exit(0)
+
+
+def main():
+    patch = pytest.MonkeyPatch()
+    patch.setattr(sys, "orig_argv", sys.argv)
+    patch.setattr(os, "execv", _exit_for_restart)
+    patch.setattr(sampled, "SECONDS_MIN", math.inf)  # a slow machine has a score too
+    patch.setattr(sampled, "_ROWS_MAX", 1)
+    patch.setattr(sample, "LENGTH_BYTES", 4)
+    inject_loss(patch, EXPLODED, _DivergingSteps())
+    _rest_after_steps(patch)
+    disks = Disks()
+    disks.full = _FullFolders()
+    with disks.installed():
+        sys.exit(run(sys.argv[1:]))

@@ -1,0 +1,210 @@
+"""What every registered mode owes its users, checked on real daemons.
+
+No check names a mode. The only exceptions are the features that a mode declares to lack
+(`protocols.run.traits`), and a command that needs one of those must give the declared reason.
+"""
+
+import re
+from contextlib import ExitStack, contextmanager
+
+import pytest
+from safetensors.torch import load_file
+
+from murmura.node.control.local import stop_all
+from murmura.node.errors import NodeError
+from murmura.node.modes import MODES
+from murmura.node.run.file import read_run_file
+from murmura.protocols.divergence import HALTED
+from murmura.protocols.run.traits import Feature
+from tests.contract.launcher import DIVERGENCE, FULL_DISK, SLOW_STEPS
+from tests.contract.members import Member
+from tests.contract.runs import write_run
+from tests.node.processes import daemons
+from tests.node.test_final_model import EXPORT_KEYS
+
+pytestmark = [pytest.mark.process, pytest.mark.guard]
+
+ENDLESS = 100_000
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_run_from_start_to_finish(mode, tmp_path_factory):
+    with daemons() as started:
+        team = Team(mode, tmp_path_factory.mktemp("c"), started)
+        team.start()
+        check_status_at_the_end(team)
+        check_export_and_eval(team)
+        with team.fault(SLOW_STEPS):  # so that training leaves the cores to a restarting node
+            check_extension(team)
+            check_pause(team)
+            check_kill(team)
+            check_full_disk(team)
+            check_stop_and_resume(team)
+        check_divergence(team)
+        check_recovery(team)
+        for member in team.members:
+            assert "Traceback" not in member.daemon.log.read_text()
+
+
+class Team:
+    """The owner, the members that the run needs besides, and a guest that it can spare."""
+
+    def __init__(self, mode, folder, started):
+        self.folder = folder
+        self._file, self._data = write_run(mode, folder, folder / "0")
+        self.run = read_run_file(self._file)
+        assert self.run.mode == mode
+        self.has = self.run.traits.has
+        needed = max(1, MODES[mode].stages(self.run))
+        self.members = [Member(folder / str(n), mode, started) for n in range(needed + 1)]
+        self.owner = self.members[0]
+        self.guest = self.members[-1]
+        self._amendments = 0
+
+    def start(self):
+        self.owner.start(self._file)
+        invite = self.owner.json("invite")["invite"]
+        for member in self.members[1:]:
+            member.start("--join", invite, "--data", self._data)
+            member.until(lambda section: section["in_run"])
+
+    def stop(self):
+        assert set(stop_all(member.daemon for member in self.members).values()) == {0}
+
+    def until(self, condition):
+        return [member.until(condition) for member in self.members]
+
+    def amend(self, *options):
+        self.owner.command("amend", *options)
+        self._amendments += 1
+        for member in self.members:
+            member.until_status(
+                lambda status: len(status["services"]["amendments"]["applied"]) == self._amendments
+            )
+
+    @contextmanager
+    def fault(self, name):
+        with ExitStack() as faults:
+            for member in self.members:
+                faults.enter_context(member.fault(name))
+            yield
+
+    def refusing(self, feature):
+        return pytest.raises(NodeError, match=re.escape(self.run.traits.lacks[feature]))
+
+    def export(self, name, *options):
+        """Return the summary and the tensors of the owner's export."""
+        path = self.folder / name
+        summary = self.owner.json("export", path, *options)
+        files = sorted(path.rglob("*.safetensors")) if path.is_dir() else [path]
+        tensors = [load_file(file) for file in files]
+        assert summary.keys() >= EXPORT_KEYS
+        assert tensors
+        assert all(tensor.isfinite().all() for each in tensors for tensor in each.values())
+        return summary, tensors
+
+
+def check_status_at_the_end(team):
+    for section in team.until(lambda section: section["finished"]):
+        assert section["step"] == section["steps"] == team.run.training.steps
+        assert (section["problems"], section["diverged"]) == ([], False)
+    section = team.owner.json("status")["services"][team.run.mode]
+    assert section["loss"] > 0
+    assert section["held_out_loss"] > 0
+    if team.has(Feature.SAMPLES):
+        team.owner.until(lambda section: section["sample"])
+    else:
+        assert section["sample"] is None
+    if team.run.has_conversations:
+        assert section["answers"]["taught"]["asked"] > 0
+        assert "taught rows right" in team.owner.command("status").stdout
+
+
+def check_export_and_eval(team):
+    summary, _ = team.export("final")
+    assert 0 < summary["step"] <= team.run.training.steps
+    if team.has(Feature.BEST_MODEL):
+        best, _ = team.export("best", "--best")
+        assert best["step"] <= summary["step"]
+    else:
+        with team.refusing(Feature.BEST_MODEL):
+            team.export("best", "--best")
+    scores = team.owner.json("eval", "--limit", "2", "--no-before")
+    assert scores["answers" if team.run.has_conversations else "text"]
+
+
+def check_extension(team):
+    with pytest.raises(NodeError, match="only the run's owner"):
+        team.guest.command("amend", "--steps", ENDLESS)
+    team.amend("--steps", ENDLESS)
+    for member in team.members:
+        assert member.step() >= team.run.training.steps
+        section = member.until_past(team.run.training.steps)
+        assert (section["steps"], section["finished"]) == (ENDLESS, False)
+    team.until(lambda section: section["device"] == "cpu" and section["samples_per_second"])
+
+
+def check_pause(team):
+    before = team.guest.step()
+    team.guest.command("pause")
+    assert team.guest.json("status")["life"]["state"] == "paused"
+    team.owner.until_past(team.owner.step())
+    team.guest.command("resume")
+    assert team.guest.step() >= before
+    team.guest.until_past(team.guest.step())
+
+
+def check_kill(team):
+    stored = team.guest.stored_step()
+    team.guest.daemon.kill()
+    team.owner.until_past(team.owner.step())
+    team.guest.start()
+    assert team.guest.step() >= stored
+    team.guest.until_past(team.guest.step())
+
+
+def check_full_disk(team):
+    def is_reported(status):
+        return "space" in str(status["unhealthy_reasons"])
+
+    with team.guest.fault(FULL_DISK):
+        team.guest.until_status(is_reported)
+        stored = team.guest.stored_step()
+        team.guest.until_past(team.guest.step())
+    team.guest.until_status(lambda status: not is_reported(status))
+    team.guest.until(lambda _: team.guest.stored_step() > stored)
+
+
+def check_stop_and_resume(team):
+    steps = [member.step() for member in team.members]
+    team.stop()
+    others = [word for member in team.members[1:] for word in ("--also", member.state_dir)]
+    team.export("stopped", *others if team.has(Feature.SPLIT_MODEL) else ())
+    for member in team.members:
+        member.start()
+    for member, step in zip(team.members, steps, strict=True):
+        assert member.step() >= step
+        member.until_past(member.step())
+
+
+def check_divergence(team):
+    with team.fault(DIVERGENCE):
+        section = team.owner.until(lambda section: section["waiting_for"] == HALTED)
+        assert (section["diverged"], section["finished"]) == (True, False)
+        remedy = "murmura amend" if team.has(Feature.RECOVERY) else "--start-over"
+        team.owner.until_status(lambda status: remedy in str(status["unhealthy_reasons"]))
+
+
+def check_recovery(team):
+    rewind = ("--rewind", "best")
+    if not team.has(Feature.REWIND):
+        with team.refusing(Feature.REWIND):
+            team.amend(*rewind)
+        rewind = ()
+    if not team.has(Feature.RECOVERY):
+        return
+    steps = team.owner.step() + 8
+    team.amend(*rewind, "--lr", "1e-4", "--steps", steps)
+    for section in team.until(lambda section: section["finished"]):
+        assert (section["step"], section["diverged"]) == (steps, False)
+    team.export("recovered")
