@@ -25,7 +25,7 @@ def _is_kind(value: object) -> bool:
 
 
 _SETTINGS = {name for name, value in (vars(data) | vars(model)).items() if _is_kind(value)}
-_IMPLEMENTATIONS = {"TextTask", "ClassificationTask"} | {
+_IMPLEMENTATIONS = {"TextTask", "ClassificationTask", "TextModel", "TokenTextModel"} | {
     name
     for path in (ROOT / "swarm/kinds").rglob("*.py")
     for name in re.findall(r"class (\w+Kind)\b", path.read_text("utf-8"))

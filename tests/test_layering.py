@@ -16,6 +16,8 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
+from tests.kind_questions import questions_in, questions_in_product
+
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = ("protocols", "swarm", "moe", "node", "murmura")
 
@@ -238,6 +240,53 @@ def test_protocols_load_without_event_loop_tensors_or_sockets() -> None:
         [sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=ROOT
     ).stdout
     assert shown.split() == [], f"protocols/ pulls in {shown}"
+
+
+def test_only_their_implementations_ask_for_the_kind_of_data_or_model() -> None:
+    """Declare a property in `protocols/run`, or add a method to the kinds in `swarm/kinds`."""
+    assert list(questions_in_product()) == []
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "isinstance(x, ShardsSpec)",
+        "assert isinstance(x, int | settings.HuggingFaceSpec)",
+        "isinstance(x, (int, LayeredModelSpec))",
+        "isinstance(run.data, SomeUnion)",
+        "from m import MlpSpec as Small\nisinstance(x, Small)",
+        "issubclass(x, TextSpec)",
+        "isinstance(task, TextTask)",
+        "isinstance(data_kind(x), ShardsKind)",
+        "match x:\n case OwnDataSpec(): pass",
+        "match run.model.kind:\n case 'mlp': pass",
+        "run.data.kind == wanted",
+        "x.kind in ('mlp', 'convnet')",
+        "BY_KIND[self._run.model.kind]",
+        "BY_TYPE[type(run.data)]",
+        "type(x) is DigitsSpec",
+        "run.model.__class__",
+        "hasattr(run.data, 'hub')",
+        "x = run.model\ngetattr(x, 'lora', None)",
+        "def f(x: DataSpec): return getattr(x, 'hub', '')",
+        "self._context.feed is None",
+    ],
+)
+def test_each_way_to_ask_for_a_kind_is_found(code: str) -> None:
+    assert questions_in(code)
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "f'cannot split {run.model.kind!r}'",
+        "call.kind == 'forward'",
+        "isinstance(run.optimizer, AdamWSpec)",
+        "getattr(run.model, key)",
+    ],
+)
+def test_messages_and_other_types_are_not_questions_for_a_kind(code: str) -> None:
+    assert not questions_in(code)
 
 
 def test_few_modules_know_the_older_data_kinds() -> None:

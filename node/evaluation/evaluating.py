@@ -26,7 +26,6 @@ from murmura.swarm.answers.matching import final_part
 from murmura.swarm.answers.questions import Question
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import find_device
-from murmura.swarm.huggingface.text_model import TokenTextModel
 from murmura.swarm.learner.preview import last_question
 
 _LOSS_MAX: Final = 700.0
@@ -75,7 +74,7 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
         q.start: _question_text(model, q) for part in chosen.values() for q in part.questions
     }
     about = _about(tuned, after)
-    unit = "token" if isinstance(model, TokenTextModel) else "byte"
+    unit = model.unit
     before = None
     if base is not None:
         stops = tuple(model.language_model().stops)
@@ -84,7 +83,7 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
         untuned = models.open_base(base, stops)
         untuned.module.to(find_device(request.device))
         before = results("evaluating before tuning", Export(untuned, base))
-    elif request.before and model.run and isinstance(model, TokenTextModel):
+    elif request.before and model.run and model.folder:
         display.say(
             "This node has no model from before tuning; `murmura eval MODEL DATA` scores any"
         )
@@ -93,7 +92,7 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
 
 def _open(path: Path, paths: Paths, request: Request) -> Export:
     export = open_export(path, request.device, request.expert)
-    if not isinstance(export.model, TokenTextModel):
+    if export.model.folder is None:
         return export
     trusted = request.trust_template or not is_from_run(path, paths)
     return replace(export, model=models.with_chat_format(export.model, trusted=trusted))
@@ -142,7 +141,7 @@ def _rows(
     try:
         return file_rows(files, how, run, trained.corpus if trained else None, say)
     except DataError as error:
-        if how.chat is None and isinstance(model, TokenTextModel) and "conversation" in str(error):
+        if how.chat is None and model.tokenizer is not None and "conversation" in str(error):
             raise ConfigError(
                 "the data has conversations, but the model has no usable chat format",
                 "if you trust the model's source, --trust-chat-template executes its own template",
@@ -151,7 +150,6 @@ def _rows(
 
 
 def _question_text(model: models.Model, question: Question) -> str:
-    assert isinstance(model, TokenTextModel)
     assert model.chat is not None
     return last_question(question.prompt_text, model.chat).strip()
 

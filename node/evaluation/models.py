@@ -46,7 +46,7 @@ def run_of(export: Path, paths: Paths) -> RunSpec | None:
 
 def base_of(export: Path, model: Model, run: RunSpec | None) -> Path | None:
     """Return the base model's directory, if this machine has it."""
-    if isinstance(model, TokenTextModel) and (export / ADAPTER_CONFIG).is_file():
+    if (export / ADAPTER_CONFIG).is_file():
         return model.folder
     if run is not None and (base := run.model.directory):
         with suppress(DataError, OSError):
@@ -58,7 +58,7 @@ def base_of(export: Path, model: Model, run: RunSpec | None) -> Path | None:
 def open_base(folder: Path, stops: tuple[int, ...]) -> TokenTextModel:
     """Open the model before tuning. It stops where the tuned one does. Raises ConfigError."""
     model = open_model(folder)
-    assert isinstance(model, TokenTextModel)
+    assert model.folder is not None
     return replace(model, stops=(*model.stops, *stops))
 
 
@@ -84,12 +84,11 @@ def with_chat_format(model: TokenTextModel, *, trusted: bool) -> TokenTextModel:
 
 def tokenizing_of(model: Model, run: RunSpec | None) -> Tokenizing:
     """Documents are split as in the run, so that its pieces are recognized. Raises DataError."""
-    if isinstance(model, TextModel):
+    if model.folder is None:
         size = model.context
         return Tokenizing(
             encoder=ByteEncoder(), chat=None, conversation_tokens=size, text_tokens=size
         )
-    assert model.folder is not None
     tokens = Vocabulary(str(model.folder), model.language_model().vocabulary)
     trained = run.model.context if run and run.model.has_tokenizer else 0
     return Tokenizing(

@@ -17,7 +17,6 @@ from murmura.swarm.answers.questions import Question, conversations, questions_i
 from murmura.swarm.data.corpus.split import Sequences
 from murmura.swarm.expert_library.library import Library
 from murmura.swarm.hosting.device import device_of
-from murmura.swarm.huggingface.text_model import TokenTextModel
 
 _IGNORED: Final = -100
 _TEXT_BATCH_TOKENS: Final = 1024
@@ -59,7 +58,7 @@ def select(rows: Rows, split: Sequences, model: Model, *, limit: int, tokens_max
     asked = conversations(split)
     passages = split[split["is_text"]]
     questions: list[Question] = []
-    if isinstance(model, TokenTextModel) and model.chat is not None:
+    if model.chat is not None:
         sample = shuffled(asked)[: limit or None]
         questions = [
             replace(question, tokens_max=tokens_max or question.tokens_max)
@@ -73,7 +72,7 @@ def measure(model: Model, chosen: Selection, batch: int, advance: Callable[[int]
     """Evaluate a selection, and call `advance` with the number of rows that are done."""
     answers: dict[int, str] = {}
     for questions in batches_of(chosen.questions, batch):
-        assert isinstance(model, TokenTextModel)
+        assert model.chat is not None
         texts = ask_together(model, questions)
         assert texts is not None
         answers.update(zip((question.start for question in questions), texts, strict=True))

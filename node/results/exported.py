@@ -38,14 +38,13 @@ class Export:
         model = opened.language_model()
         lock = threading.Lock()
         step = opened.step if opened.run else None
-        source = Source(
+        return Source(
             replace(model, open_session=lambda: _LocalSession(model.open_session(), lock, step)),
             opened.run or self.path.resolve().name,
             "local weights" if step is None else f"the weights of step {step:,}",
+            folder=opened.folder,
+            adapters=opened.adapters,
         )
-        if isinstance(opened, TextModel):
-            return source
-        return replace(source, folder=opened.folder, adapters=opened.adapters)
 
 
 def open_export(path: Path, device: str, expert: str = "") -> Export:

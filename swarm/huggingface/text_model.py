@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from murmura.protocols.run import TurnsSpec
 from murmura.protocols.run.chat import ChatFormat
@@ -70,6 +70,8 @@ class TokenTextModel:
     processors: tuple[Processor, ...] = ()
     folder: Path | None = None
     adapters: Path | None = None
+
+    unit: ClassVar[str] = "token"
 
     def generate(
         self,

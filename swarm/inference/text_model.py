@@ -32,7 +32,13 @@ class TextModel:
     context: int
     run: str
     step: int
+
+    unit: ClassVar[str] = "byte"
+    # What only a `TokenTextModel` has.
     tokenizer: ClassVar[None] = None
+    chat: ClassVar[None] = None
+    folder: ClassVar[None] = None
+    adapters: ClassVar[None] = None
 
     def generate(
         self,
