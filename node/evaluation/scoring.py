@@ -72,7 +72,7 @@ def measure(model: Model, chosen: Selection, batch: int, advance: Callable[[int]
     """Evaluate a selection, and call `advance` with the number of rows that are done."""
     answers: dict[int, str] = {}
     for questions in batches_of(chosen.questions, batch):
-        assert model.chat is not None
+        assert model.tokenizer is not None
         texts = ask_together(model, questions)
         assert texts is not None
         answers.update(zip((question.start for question in questions), texts, strict=True))
