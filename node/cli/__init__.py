@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 
 
@@ -9,4 +10,6 @@ def main() -> None:
     """Entry point of `murmura`. Never returns: exits with a code of node.exit_codes."""
     from murmura.node.cli.entry import run
 
-    sys.exit(run(sys.argv[1:]))
+    code = run(sys.argv[1:])
+    gc.freeze()  # collecting the modules of torch would delay the exit by a second
+    sys.exit(code)
