@@ -22,7 +22,8 @@ def page() -> Iterator[str]:
     ]
     yield "\n".join([*header, *map(_feature_row, Feature)])
     yield (
-        "In `collective` mode, shards need a `recipe`, and some"
+        "`murmura new` writes `gossip` runs only with `--own-data`, and pipelines only of Hugging"
+        " Face models. In `collective` mode, shards need a `recipe`, and some"
         " [features exclude each other](run-file.md#features-that-exclude-each-other)."
     )
     for mode, info in MODES.items():

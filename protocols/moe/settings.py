@@ -32,7 +32,7 @@ class MoeSpec:
     TRAITS: ClassVar[ModeTraits] = ModeTraits(
         lacks={
             Feature.UPLOAD: "it has no outer method",
-            Feature.NEW: "its run file is written by hand, as in `murmura help tutorial-moe`",
+            Feature.NEW: "its run file is written by hand; see `murmura help run-file`",
             Feature.HUGGING_FACE: "only the byte-level transformer has remote experts",
             Feature.OWN_DATA: "it sends activations to other members",
             Feature.SHARDS: "its peers do not divide one order of the data",
