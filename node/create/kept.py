@@ -1,4 +1,7 @@
-"""The run file that `murmura run TEXT` creates and keeps."""
+"""The run file that `murmura run TEXT` creates and keeps.
+
+A node that reads no data also imports this module, so the readers are loaded only when needed.
+"""
 
 from __future__ import annotations
 
@@ -9,12 +12,10 @@ from pathlib import Path
 from murmura.node.amendments.keys import default_key
 from murmura.node.create.choices import Choices
 from murmura.node.create.hub import say_on_stderr
-from murmura.node.create.run_file import create_run_file
 from murmura.node.host.files import write_atomically
 from murmura.node.host.paths import make_private_dir
 from murmura.node.run.file import read_run_file
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.kinds.opening import text_mismatch
 from murmura.swarm.model_files.folder import check_files
 
 
@@ -34,6 +35,8 @@ def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
     kept = kept_path(place, folder, model=model)
     if kept.exists() and _is_current(kept):
         return kept
+    from murmura.node.create.run_file import create_run_file
+
     choices = Choices(model=model, owner=default_key(folder.parent).peer_id, no_owner=False)
     text = create_run_file(place, choices, say_on_stderr)
     if kept.exists():
@@ -46,6 +49,8 @@ def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
 
 def _is_current(run_file: Path) -> bool:
     """Check a run file's hashes with the readers of its own data kind. Raises NodeError."""
+    from murmura.swarm.kinds.opening import text_mismatch
+
     run = read_run_file(run_file, known=lambda _: True)
     if text_mismatch(run.data):
         return False
