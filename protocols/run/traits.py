@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum
-from typing import Final
+from typing import Any, Final
 
 from murmura.protocols.earlier_names import ClassT
 from murmura.protocols.run.tables import TABLES
@@ -88,11 +88,18 @@ _WITHOUT_TRAITS: Final = ModeTraits(
 
 def traits_of(mode: str) -> ModeTraits:
     """Return what a registered mode declares. `RunSpec.traits` also considers a run's settings."""
-    table = TABLES[mode]
-    traits: ModeTraits = getattr(table, "TRAITS", _WITHOUT_TRAITS)
+    traits = _WITHOUT_TRAITS
+    for table in reversed(TABLES[mode].__mro__):
+        traits = _declared_in(vars(table), traits)
+    return traits
+
+
+def _declared_in(attributes: Mapping[str, Any], inherited: ModeTraits) -> ModeTraits:
+    """A class's own declarations, in either form, replace those of its bases."""
+    traits: ModeTraits = attributes.get("TRAITS", inherited)
     lacks = dict(traits.lacks)
     for flag, feature in _EARLIER_FLAGS.items():
-        if getattr(table, flag, traits.has(feature)):
+        if attributes.get(flag, traits.has(feature)):
             lacks.pop(feature, None)
         else:
             lacks.setdefault(feature, _UNDECLARED)

@@ -9,7 +9,7 @@ import pytest
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import run_from_plain
 from murmura.protocols.run.tables import TABLES
-from murmura.protocols.run.traits import Feature, traits_of
+from murmura.protocols.run.traits import Feature, ModeTraits, traits_of
 from murmura.protocols.schema import SchemaError
 
 SHA256 = "0" * 64
@@ -85,3 +85,11 @@ def test_tables_keep_their_earlier_flags(monkeypatch):
     with pytest.raises(SchemaError, match="does not declare it"):
         run_from_plain(run_using("earlier", Feature.OWN_DATA))
     assert GossipSpec.KEEPS_DATA_LOCAL
+
+
+def test_a_table_can_lack_a_feature_of_its_base_class(monkeypatch):
+    class SendingSpec(GossipSpec):
+        TRAITS = ModeTraits(lacks={Feature.OWN_DATA: "it sends rows"})
+
+    monkeypatch.setitem(TABLES._shapes, "sending", SendingSpec)
+    assert traits_of("sending").lacks == {Feature.OWN_DATA: "it sends rows"}
