@@ -105,8 +105,9 @@ class LocalTraining:
             self._workers.close()
 
     def release(self) -> None:
-        """Free the model's memory and devices. The results remain."""
+        """Free the data, the model and its devices. The results remain."""
         self.end_workers()
+        self.task = None
         self.learner = None
         self._advice = ()
 

@@ -59,6 +59,16 @@ def test_an_expert_that_finishes_on_a_full_disk_is_published_once_there_is_room(
     play(script)
 
 
+def test_a_finished_member_frees_its_data_and_model(play):
+    async def script(ann, _):
+        await restart(ann)
+        assert ann.mode.progress().finished
+        assert ann.mode._local.task is None
+        assert ann.mode._local.learner is None
+
+    play(script)
+
+
 def test_a_withdrawal_survives_a_full_disk_and_a_restored_backup(play):
     async def script(ann, bob):
         ann.back_up()
