@@ -121,5 +121,5 @@ def command(
 
 def _fact(key: str, value: Any) -> str:
     if isinstance(value, list):
-        return f"{key} {' '.join(value)}"
+        return f"{key} {' '.join(map(str, value))}"
     return f"{key} {value:.4g}" if key.endswith("loss") else f"{key} {value}"

@@ -230,6 +230,12 @@ def test_an_export_says_the_path_once(
     assert capsys.readouterr().out == f"{path}: step 41, bytes 7\n"
 
 
+def test_export_prints_a_list_of_numbers_from_a_mode(daemon, capsys, tmp_path):
+    daemon.answers["export"] = {"versions": [3, 4]}
+    assert ask(daemon, "export", str(tmp_path / "model")) == exit_codes.OK
+    assert capsys.readouterr().out.endswith(": versions 3 4\n")
+
+
 def test_a_strangers_status_is_two_columns(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
