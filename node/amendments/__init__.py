@@ -1,1 +1,1 @@
-"""Amendments on one node: owner keys, drafting and storage. `node.amendments.spreading.service` spreads them."""
+"""Amendments on one node: owner keys, drafting and storage. `spreading` sends them to members."""

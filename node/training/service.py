@@ -115,20 +115,18 @@ class TrainingService:
 
     async def _run_mode(self, task_status: trio.TaskStatus[None]) -> None:
         # Loads torch: this module is imported before READY.
-        machine = self._machine
-        participation = self._participation
         from murmura.swarm.resources import open_resources
 
+        machine = self._machine
+        participation = self._participation
+        run = participation.run
         mode = self._mode
         # A joining peer only now learns what the run offers, and must not deviate from its options.
         node_options = options_of(machine.config)
-        check_node_options(participation.run, node_options)
-        check_fits(participation.run, machine.config)
-        if (
-            text_from_members(participation.run, node_options, participation.membership.folder)
-            is None
-        ):
-            self._refused = refused_pattern(participation.run, node_options) or ""
+        check_node_options(run, node_options)
+        check_fits(run, machine.config)
+        if text_from_members(run, node_options, participation.membership.folder) is None:
+            self._refused = refused_pattern(run, node_options) or ""
         if self._refused:
             log.error("not training: %s", self._refused)
             machine.lifecycle.needs_state(
@@ -136,7 +134,7 @@ class TrainingService:
             )
             task_status.started()
             task_status = trio.TASK_STATUS_IGNORED
-            if not participation.run.data.is_text:
+            if not run.data.is_text:
                 await trio.sleep_forever()  # a classifier's shape depends on its data
             await self._files.end.wait()
             self._refused = ""
@@ -144,7 +142,7 @@ class TrainingService:
         async with (
             open_resources(
                 machine.host,
-                participation.run.phase_id,
+                run.phase_id,
                 run_key=participation.membership.run_key,
                 guard=machine.guard,
                 rates=machine.rates,
@@ -154,13 +152,13 @@ class TrainingService:
                 nice=machine.config.nice,
                 batch_max=mode.batch_max,
                 device=machine.config.device,
-                spare_bytes=room_for_activations(participation.run, machine.config),
+                spare_bytes=room_for_activations(run, machine.config),
                 speedups=machine.config.speedups,
             ) as resources,
             trio.open_nursery() as nursery,
         ):
             self._resources = resources
-            if (target := heap_target_bytes(participation.run, machine.config)) is not None:
+            if (target := heap_target_bytes(run, machine.config)) is not None:
                 nursery.start_soon(trim_above, target)
             try:
                 await self._files.fetch(resources.codec)
@@ -169,7 +167,7 @@ class TrainingService:
                 if self._files.shards:
                     nursery.start_soon(self._files.shards.run)
                 await trio.to_thread.run_sync(participation.checkpoints.best.restore)
-                limits = loss_limits(participation.run, participation.checkpoints.best.history)
+                limits = loss_limits(run, participation.checkpoints.best.history)
                 participation.checkpoints.best.is_collapsed = limits.is_collapsed
                 if duty := machine.services.find(DutyService):
                     self._endpoints = duty.endpoints
@@ -214,9 +212,8 @@ class TrainingService:
         step = progress.step or 0
         before = store.history.diverged_at
         if progress.diverged:
-            is_at_end = (
-                step + 1 >= self._participation.run.training.steps
-            )  # a restart then stays halted
+            # At the end, a restart stays halted.
+            is_at_end = step + 1 >= self._participation.run.training.steps
             if before is None or (is_at_end and progress.waiting_for == HALTED):
                 store.set_diverged(step)
         elif progress.in_run and before is not None and (step > before or progress.finished):
