@@ -29,19 +29,19 @@ if TYPE_CHECKING:
     from murmura.node.create.model_folder import ModelFolder
 
 
-def create_run_file(place: str, choices: Choices, say: Callable[[str], None]) -> str:
+def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) -> str:
     """Return a run file that is known to train, and `say` what it trains on. Raises NodeError.
 
     Args:
-      place: a file, directory, glob or Hugging Face Hub dataset.
+      pattern: a file, directory, glob or Hugging Face Hub dataset.
     """
     choices = choices.with_implied()
     refuse_conflicts(choices)
-    choices = replace(choices, name=choices.name or _default_name(place, choices))
+    choices = replace(choices, name=choices.name or _default_name(pattern, choices))
     security = security_table(choices, say)
     try:
         model = _open_model(choices, say)
-        found = _survey(place, choices, model, say)
+        found = _survey(pattern, choices, model, say)
         draft = fitted_draft(choices, found, model, say) if model else draft_run(choices, found)
     except DataError as error:
         raise ConfigError(str(error)) from error

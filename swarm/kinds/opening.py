@@ -37,11 +37,11 @@ def read_data(
     return data_kind(run.data).open(run, reading)
 
 
-def open_text(run: RunSpec, **reading: Any) -> RunText:
+def open_text(run: RunSpec, path: str = "", **reading: Any) -> RunText:
     """Like `read_data`, for a run on text."""
     if not run.data.is_text:
         raise DataError(f"the run's data, of the kind {run.data.kind!r}, is not text")
-    return as_text(read_data(run, **reading))
+    return as_text(read_data(run, path=path, **reading))
 
 
 def open_rows(run: RunSpec, **reading: Any) -> Corpus:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import math
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import ClassVar, Final
 
@@ -69,6 +69,9 @@ class Learner:
         self.trained = 0
         """Batches trained, including rolled-back ones: the position in the data and the schedule."""
         self.quota = quota
+        self.anchor: Tensor | None = None
+        self.adjust_gradient: Callable[[Tensor], None] = lambda gradient: None
+        """Plug-in modes may set these two once, instead of passing a `Correction` to each step."""
         self._writing = Turns()
         optimizer = NoOptimizer if run.is_zeroth_order else run.optimizer
         self.hosted = HostedModule(task.build(seed), optimizer, device=device)
@@ -139,10 +142,7 @@ class Learner:
         started_s = time.perf_counter()
         value, gradient = self._differentiate(batch)
         gradient_s = time.perf_counter() - started_s
-        if correction.anchor is not None:
-            self._add_proximal_term(gradient, correction.anchor)
-        if correction.adjust_gradient is not None:
-            correction.adjust_gradient(gradient)
+        self._correct(gradient, correction)
         norm = finite.norm(gradient)
         if not (math.isfinite(value) and math.isfinite(norm)):
             hosted.reset_gradient()
@@ -163,6 +163,14 @@ class Learner:
         layers = model.layers if model else 1
         fixed_s = launch_seconds(self.hosted.device, layers)
         return max(passes_s - fixed_s, passes_s * _PROPORTIONAL_SHARE_MIN)
+
+    def _correct(self, gradient: Tensor, correction: Correction) -> None:
+        anchor = correction.anchor if self.anchor is None else self.anchor
+        if anchor is not None:
+            self._add_proximal_term(gradient, anchor)
+        if correction.adjust_gradient is not None:
+            correction.adjust_gradient(gradient)
+        self.adjust_gradient(gradient)
 
     @torch.no_grad()
     def _add_proximal_term(self, gradient: Tensor, anchor: Tensor) -> None:

@@ -10,7 +10,7 @@ from torch import Tensor
 
 from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.replica.history import History
-from murmura.swarm.learner.model import Correction, LocalModel, TrainedBatch
+from murmura.swarm.learner.model import NO_CORRECTION, Correction, LocalModel, TrainedBatch
 from murmura.swarm.learner.perturbation import Perturbation
 
 
@@ -33,7 +33,7 @@ class InnerLoop:
     def __init__(self, learner: LocalModel) -> None:
         self._model = learner
 
-    def train(self, step: int, base: Base, correction: Correction) -> TrainedBatch:
+    def train(self, step: int, base: Base, correction: Correction = NO_CORRECTION) -> TrainedBatch:
         self._model.trained = step
         return self._model.train_batch(correction)
 

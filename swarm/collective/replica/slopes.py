@@ -19,7 +19,7 @@ from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.inner import Base, InnerLoop
 from murmura.swarm.hosting.schedule import exact_cos, learning_rate
 from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.model import Correction, TrainedBatch
+from murmura.swarm.learner.model import NO_CORRECTION, Correction, TrainedBatch
 from murmura.swarm.learner.perturbation import Perturbation
 
 EPSILON: Final = 1e-3
@@ -39,7 +39,7 @@ class SlopeLoop(InnerLoop):
         self._slopes: list[float] = []
         """The slopes at the current outer state. After a missed round, the directions repeat."""
 
-    def train(self, step: int, base: Base, correction: Correction) -> TrainedBatch:
+    def train(self, step: int, base: Base, correction: Correction = NO_CORRECTION) -> TrainedBatch:
         learner = self._learner
         batch, samples = learner.batch_of(step)
         learner.trained = step + 1

@@ -23,7 +23,7 @@ from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.inner import Base, InnerLoop
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.model import Correction, TrainedBatch
+from murmura.swarm.learner.model import NO_CORRECTION, Correction, TrainedBatch
 from murmura.swarm.learner.task import Task
 
 WORKED: Final = "worked"
@@ -81,7 +81,7 @@ class VerifiedLoop(InnerLoop):
         self._replayed: LocalSteps | None = None
         self.worked = Worked()
 
-    def train(self, step: int, base: Base, correction: Correction) -> TrainedBatch:
+    def train(self, step: int, base: Base, correction: Correction = NO_CORRECTION) -> TrainedBatch:
         if self.own.steps >= self.steps_max:
             self.restart(base)
         return self.own.train()

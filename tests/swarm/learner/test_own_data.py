@@ -71,6 +71,16 @@ def test_fedprox_adds_the_gradient_of_its_penalty(text):
     torch.testing.assert_close(results[1], results[0] + 0.1 * 0.5 * 2.0)
 
 
+def test_a_correction_may_also_be_set_as_attributes(text):
+    _, expected = learner_of(text, fedprox=0.5)
+    _, learner = learner_of(text, fedprox=0.5)
+    learner.anchor = learner.flat.detach() + 2.0
+    learner.adjust_gradient = torch.neg_
+    expected.train_batch(Correction(anchor=learner.anchor, adjust_gradient=torch.neg_))
+    learner.train_batch()
+    torch.testing.assert_close(learner.flat, expected.flat)
+
+
 def test_adapting_stops_early_and_never_returns_a_worse_model(text, tmp_path, monkeypatch):
     losses = itertools.chain([2.0], itertools.cycle([2.1, math.nan, math.inf]))
     monkeypatch.setattr(Learner, "evaluate", lambda _: SimpleNamespace(loss=next(losses)))
