@@ -223,7 +223,6 @@ class LocalTraining:
             "device": ",".join(devices) or None,
             "devices": len(devices),
             "worker_restarts": self._workers.restarts if self._workers else 0,
-            "accuracy": self.evaluation.accuracy if self.evaluation else None,
             "sample": self.sample,
             "taught_sample": self._taught_sample if self.sample else None,
             "data_problem": self.problem or None,

@@ -403,7 +403,9 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         )
 
     def detail(self) -> dict[str, Any]:
+        evaluation = self._local.evaluation
         return self._local.detail() | {
+            "accuracy": evaluation.accuracy if evaluation else None,
             "partition": self._share.partition if self._share is not None else None,
             "training_seconds": round(self._model.training_seconds, 4) if self._model else 0.0,
         }

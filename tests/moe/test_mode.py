@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from pathlib import Path
 from typing import Any, cast
+from unittest import mock
 
 from murmura.moe.mode import MoeMode
 from murmura.node.host.identity import verify_signature
@@ -33,7 +34,7 @@ def test_a_trunk_that_is_pushed_before_this_node_trains_is_no_fault_of_its_sende
         lifecycle=cast("Any", None),
         refuses_work=lambda: None,
         rng=random.Random(1),
-        checkpoints=cast("Any", None),
+        checkpoints=mock.Mock(),
         unix_s=lambda: 0.0,
     )
     limits = MoeMode(context)._gossip_limits(signer.peer_id)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from murmura.node.participation.curves import RecentBatches as NodePace
+from murmura.node.participation.curves import Curves
 from murmura.protocols.collective.recipe import Cost
 from murmura.swarm.collective.workloads.throughput import Throughput
 from murmura.swarm.learner.throughput import RecentBatches
@@ -10,7 +10,7 @@ from murmura.swarm.mode import Progress
 
 
 def test_the_time_left_halves_one_round_after_a_peer_joins():
-    throughput, pace, left_s = Throughput(8), NodePace(), []
+    throughput, pace, left_s = Throughput(8), Curves(), []
     for now_s, step, members in ((0, 0, 1), (10, 10, 1), (20, 20, 2), (30, 40, 2)):
         throughput.advanced(now_s, 8 * step, members)
         rate = (throughput.recent or 0) / 8
