@@ -3,6 +3,7 @@
 import gc
 import logging
 import os
+from collections import defaultdict
 
 import pytest
 from hypothesis import settings
@@ -29,6 +30,19 @@ def _restore_logging():
 def pytest_make_parametrize_id(val, argname):
     """Keep file contents out of test ids: archives contain the time, and workers must agree on ids."""
     return argname if isinstance(val, bytes) and len(val) > 16 else None
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects
+def pytest_collection_modifyitems(items):
+    """Mark the inner cases of each `sampled` test as slow."""
+    cases = defaultdict(list)
+    for item in items:
+        markers = {marker.name for marker in item.iter_markers()}
+        if "sampled" in markers and not markers & {"slow", "soak"}:
+            cases[item.function].append(item)
+    for quick in cases.values():
+        for item in quick[1:-1]:
+            item.add_marker("slow")
 
 
 def pytest_collection_finish():

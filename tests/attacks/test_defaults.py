@@ -76,6 +76,7 @@ GROSS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", GROSS)
 @pytest.mark.parametrize("honest", [1, 2])
 def test_a_plain_mean_is_protected_too(name, honest):
@@ -84,6 +85,7 @@ def test_a_plain_mean_is_protected_too(name, honest):
     assert named == attackers
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["sums", "claims"])
 @pytest.mark.parametrize("seed", [0, 2, 3])
 def test_an_attacker_that_returns_when_updates_are_small_does_no_harm(name, seed):

@@ -42,6 +42,7 @@ def test_another_router_is_hashed_and_reaches_other_peers(router: str) -> None:
     assert run_from_canonical_bytes_untrusted(run.canonical_bytes(), run.run_id) == run
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("route", ["token", "sample"])
 @pytest.mark.parametrize(
     ("router", "scores", "k"),

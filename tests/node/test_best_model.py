@@ -42,6 +42,7 @@ def write_overfitting_run(folder, mode, nodes):
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("mode", "nodes"), [("collective", 1), ("collective", 2), ("gossip", 1), ("pipeline", 2)]
 )

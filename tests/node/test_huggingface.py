@@ -40,6 +40,7 @@ def write_run(folder: Path, mode: str, *, stages: int = 0, rank: int = 0) -> Pat
     return path
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("rank", [0, 4], ids=["whole", "adapters"])
 @pytest.mark.parametrize("mode", ["collective", "gossip"])
 def test_two_nodes_tune_a_model_together(tmp_path: Path, mode: str, rank: int) -> None:

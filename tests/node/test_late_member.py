@@ -37,6 +37,7 @@ def arrive_late(folder, **flags):
     assert not list(folder.glob("late/runs/*/*text"))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("lack", ["not allowed", "not shared", "not found"])
 @pytest.mark.parametrize("mode", TABLES)
 def test_a_late_member_gets_the_final_model(tmp_path, mode, lack):

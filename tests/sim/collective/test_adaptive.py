@@ -243,6 +243,7 @@ def test_a_run_ends_even_if_every_mean_is_rejected():
     finish(world)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("steps", range(400, 430, 3))
 def test_equal_peers_on_a_slow_link_share_the_last_rounds_evenly(steps):
     world = started(8, steps, exchange_s=3.0)

@@ -65,6 +65,7 @@ def test_speed_stays_capped_without(lacks):
     assert max(map(speed, plans(world))) == 8
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("peers", [1, 3])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_peer_that_does_not_train_gains_nothing_and_costs_little(peers, seed):

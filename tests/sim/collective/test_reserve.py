@@ -128,6 +128,7 @@ def test_one_peer_cannot_give_the_reserve_a_false_final_model(monkeypatch):
     assert len(seated(world)) == SEATS
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(8))
 def test_under_churn_and_partitions_all_end_with_one_state_that_has_the_work(seed):
     world, rng, gone = crowded(seed), random.Random(seed), []

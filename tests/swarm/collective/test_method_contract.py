@@ -56,6 +56,7 @@ def own_part(replica):
     return own.part(replica.learner, OwnNote())
 
 
+@pytest.mark.sampled
 def test_peers_that_join_late_or_resume_after_a_kill_end_with_the_same_weights(run):
     async def script(swarm):
         first, _, killed = await swarm.add(dict.fromkeys(range(3), Machine()))
@@ -82,6 +83,7 @@ def test_peers_that_join_late_or_resume_after_a_kill_end_with_the_same_weights(r
     simulate(run, script)
 
 
+@pytest.mark.sampled
 @first_order  # test_one_byte.py has the attacks on a method without sums
 @pytest.mark.parametrize("attack", ["scaled", "false_sums"])
 def test_the_default_defences_hold(run, attack):

@@ -16,6 +16,7 @@ from tests.swarm.collective.test_replica import born
 from tests.swarm.resident import treat_as_large
 
 
+@pytest.mark.sampled
 @pytest.mark.trio
 @pytest.mark.parametrize(
     ("codec", "fragments", "on_disk"), [("e3m0", 1, False), ("int8", 2, False), ("e3m0", 1, True)]

@@ -39,6 +39,7 @@ def perturbed(run, stages=1):
     return parameters, x
 
 
+@pytest.mark.sampled
 @pytest.mark.filterwarnings("ignore:.*(tie_word_embeddings|fan_in_fan_out)")
 @pytest.mark.parametrize(
     ("family", "targets", "stages"),

@@ -70,6 +70,7 @@ def test_what_does_not_cut_equal_is_refused_by_name(
         check_cut(folder_of(tmp_path / kind, kind, **config))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("weights", [True, False])
 @pytest.mark.parametrize("kind", ["llama", "qwen3_moe", "gpt2"])
 def test_stages_have_the_whole_models_weights_under_its_names(

@@ -95,6 +95,7 @@ def export(run, learner, path):
     return transformers.AutoModelForCausalLM.from_pretrained(path)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("family", FAMILIES)
 def test_training_and_generation_equal_the_library(tmp_path, family):
     base, data = write_family(family, tmp_path / "base"), write_data(tmp_path / "data")

@@ -74,6 +74,7 @@ def gradients(module):
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("family", ARCHITECTURES)
 def test_a_16_bit_base_trains_and_merges_like_a_float32_one(tmp_path, family):
     folder = published(family, tmp_path / "base")

@@ -93,6 +93,7 @@ POINTS: dict[str, Point] = {
 """What a node is asked in the moment in which it dies or loses its network."""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("fault", "point", "stage"),
     [

@@ -59,6 +59,7 @@ def test_the_byte_transformer(link):
     check(model, build_stage(model, 1, 0, 0)(TOKENS), width=link and link.width)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("family", "stages"),
     [

@@ -80,6 +80,7 @@ def test_what_is_no_activation_is_refused(
         boundary.unpack_untrusted(break_it(tuple(sent)), spec, "input")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("activations", ["bfloat16", "int8"])
 @pytest.mark.parametrize("direct", [False, True])
 def test_a_swarm_trains_with_fewer_bits(activations: str, direct: bool) -> None:

@@ -55,6 +55,7 @@ def test_stages_train_together_what_one_process_trains() -> None:
     virtual_time.run(main)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fault", ["forgets", "crashes", "is cut off"])
 def test_what_is_gone_is_made_again(fault: str) -> None:
     """In the moment in which a neighbour asks for it."""
