@@ -11,8 +11,8 @@ ALL_EXTRAS = import tomllib; print(*(name for name in tomllib.load(open("pyproje
 JOBS ?= $(shell expr $$(nproc) + 1)
 PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --maxprocesses 8 --dist loadfile --durations 10
 QUICK := smoke or not (process or slow)
-# Collecting every file would take each worker half a minute. The journeys are longest, so they start first.
-MARKED = $(shell grep -rlwE 'guard|journey' tests --include 'test_*.py' --exclude-dir journeys --exclude-dir live | sort)
+# Collecting every file would take each worker half a minute. The contract and the journeys are longest, so they start first.
+MARKED = $(shell grep -rlwE 'guard|journey' tests --include 'test_*.py' --exclude-dir contract --exclude-dir journeys --exclude-dir live | sort)
 DEPLOY_CACHE ?= build/deploy
 # In reverse order, so that the longest, test_systemd.py, starts early.
 LIVE = $(shell ls -r tests/deploy/live/test_*.py)
@@ -67,9 +67,9 @@ lint: setup ## Check formatting, lint and types.
 test: lint ## Lint, unit and trio tests, simulator regressions, one process test per mode.
 	$(PYTEST) -m "($(QUICK)) and not soak"
 
-test-journeys: setup ## The manual's commands, and the slower data-loss and security tests.
+test-journeys: setup ## The contract of all modes, the main journeys, and the slower data-loss and security tests.
 	$(PYTEST) -m "(journey or guard) and not ($(QUICK)) and not soak" \
-	  --no-loadscope-reorder tests/journeys $(MARKED)
+	  --no-loadscope-reorder tests/contract tests/journeys $(MARKED)
 
 # Compiling every installed module would take longer than the test itself.
 test-install: setup ## Install the last commit with only its declared dependencies, and train.

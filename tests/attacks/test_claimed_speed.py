@@ -54,7 +54,7 @@ def boosts(folder, peers, attack=None):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("peers", [pytest.param(1, marks=pytest.mark.guard), 3])
+@pytest.mark.parametrize("peers", [1, 3])
 def test_a_fast_peer_that_trains_is_used_fully(tmp_path, peers):
     assert max(boosts(tmp_path, peers)) == pytest.approx(100 / 8)
 

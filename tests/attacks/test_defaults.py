@@ -29,7 +29,6 @@ EARLIER = RunSpec(
     table=CollectiveSpec(local_steps=5, codec="e3m0", early_share=1.0),
 )
 """A run file of an earlier release: a plain mean, and no recipe."""
-slow = pytest.mark.slow, pytest.mark.guard
 
 
 def attacked(run, attack, honest=3, malicious=1, defended=True):
@@ -106,6 +105,8 @@ def skewed(alpha, steps):
     )
 
 
+@pytest.mark.slow
+@pytest.mark.guard
 def test_flipped_sums_are_found_although_the_data_differs():
     nodes, attackers, named = attacked(skewed(alpha=0.5, steps=150), ATTACKS["flipped_sums"])
     assert_one_model(nodes, below=0.6)
@@ -119,6 +120,7 @@ def test_members_with_very_different_labels_are_not_named():
     assert not any(node.peer.defence.rejected for node in nodes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["scaled", "sums", "claims"])
 def test_these_attacks_ruin_an_unprotected_run(name):
     nodes, _, _ = attacked(EARLIER, replace(GROSS[name], rounds=range(4, 8)), 1, defended=False)
@@ -126,6 +128,8 @@ def test_these_attacks_ruin_an_unprotected_run(name):
     assert not nodes[0].peer.finished
 
 
+@pytest.mark.slow
+@pytest.mark.guard
 @pytest.mark.parametrize("honest", [1, 2])
 def test_a_peer_that_fails_once_works_again(honest):
     nodes, attackers, named = attacked(
@@ -149,6 +153,8 @@ def test_a_diverged_peer_discards_its_work_and_takes_the_sound_model(peers):
     assert_one_model(nodes, below=0.6)
 
 
+@pytest.mark.slow
+@pytest.mark.guard
 def test_a_minority_cannot_reject_a_mean_or_suspend_anybody():
     nodes, _, named = attacked(EARLIER, ATTACKS["false_votes"], honest=3, malicious=2)
     assert not named
@@ -169,18 +175,16 @@ def test_members_without_the_votes_service_delay_nobody():
     assert_one_model(simulate(run, script, timeout_s=100), below=0.6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [
-        pytest.param(name, marks=slow)
-        for name in (
-            "flipped",
-            "one_layer",
-            "little_is_enough_2",
-            "noisy_sums",
-            "false_claims",
-            "combined",
-        )
+        "flipped",
+        "one_layer",
+        pytest.param("little_is_enough_2", marks=pytest.mark.guard),
+        "noisy_sums",
+        "false_claims",
+        pytest.param("combined", marks=pytest.mark.guard),
     ],
 )
 def test_subtle_attackers_are_named_and_use_little_of_the_budget(tmp_path, name):
@@ -193,6 +197,8 @@ def test_subtle_attackers_are_named_and_use_little_of_the_budget(tmp_path, name)
         assert sum(nodes[0].accepted[node.me] for node in nodes) > 0.8 * 8 * run.training.steps
 
 
+@pytest.mark.slow
+@pytest.mark.guard
 def test_a_ruined_model_of_the_only_other_peer_is_not_adopted(tmp_path):
     async def script(swarm):
         sound, other = await swarm.add(dict.fromkeys(range(2), Machine()))

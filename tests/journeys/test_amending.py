@@ -8,7 +8,7 @@ from benchmarks.own_data.texts import score
 from tests.journeys.pages import commands
 from tests.journeys.steps import finish, stop, write_letters
 
-pytestmark = [pytest.mark.process, pytest.mark.journey]
+pytestmark = pytest.mark.process
 
 
 def status(node):

@@ -8,12 +8,14 @@ from tests.journeys.pages import commands
 from tests.journeys.steps import edit_run_file, finish, stop, write_chat_model, write_faq
 from tests.validation import answer_loss
 
-pytestmark = [pytest.mark.process, pytest.mark.journey]
+pytestmark = pytest.mark.process
 
 SECTION = "Fine-tune a Hugging Face model"
 
 
-@pytest.mark.parametrize("split", [False, True], ids=["collective", "pipeline"])
+@pytest.mark.parametrize(
+    "split", [pytest.param(False, marks=pytest.mark.journey), True], ids=["collective", "pipeline"]
+)
 def test_a_joiner_with_neither_model_nor_text_takes_the_model_home(machines, split):
     new, start, invite, join, export, evaluate = commands("README.md", SECTION)
     founder, joiner = machines

@@ -62,9 +62,7 @@ def test_a_daemon_with_two_devices_trains_with_an_ordinary_one(machines):
 @pytest.mark.parametrize(
     "launcher",
     [
-        pytest.param(
-            "python -m torch.distributed.run --nproc-per-node 2", marks=pytest.mark.journey
-        ),
+        "python -m torch.distributed.run --nproc-per-node 2",
         "python -m accelerate.commands.launch --multi_gpu --num_processes 2",
     ],
     ids=["torchrun", "accelerate"],

@@ -6,7 +6,7 @@ from tests.journeys.pages import blocks, commands
 from tests.journeys.steps import edit_run_file, finish, stop, watch, write_letters, write_model
 from tests.validation import transformers_loss
 
-pytestmark = [pytest.mark.process, pytest.mark.journey]
+pytestmark = pytest.mark.process
 
 PAGE = "docs/tutorial-models.md"
 

@@ -8,7 +8,7 @@ from tests.journeys.machine import LOOPBACK, TIMEOUT_S
 from tests.journeys.pages import commands
 from tests.journeys.steps import write_letters, write_model
 
-pytestmark = [pytest.mark.process, pytest.mark.journey]
+pytestmark = pytest.mark.process
 
 LOCAL = f" --listen {LOOPBACK}"
 UNTIL_STOPPED = f"{LOCAL} --seconds {TIMEOUT_S}"
@@ -23,6 +23,7 @@ def best_accuracy(script):
     return max(map(float, re.findall(r"([\d.]+) %", script.text)), default=0.0)
 
 
+@pytest.mark.journey
 def test_attach_ends_with_one_model_beside_modules_that_have_our_old_names(machines):
     save, start, join = commands("docs/tutorial-attach.md", "Try it")
     machine = machines[0]
@@ -35,6 +36,7 @@ def test_attach_ends_with_one_model_beside_modules_that_have_our_old_names(machi
     assert best_accuracy(scripts[1]) > 80
 
 
+@pytest.mark.journey
 def test_trainers_end_with_one_adapter_that_has_learned(machines):
     save, start, join = commands("docs/tutorial-attach.md", "Fine-tune with LoRA")
     for index, (machine, name) in enumerate(zip(machines, ("mine", "theirs"), strict=True)):

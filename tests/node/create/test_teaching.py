@@ -130,6 +130,7 @@ def test_a_byte_model_cannot_be_taught_facts():
         run_from_plain(plain | {"training": {"teach": "facts"}})
 
 
+@pytest.mark.slow
 def test_the_rate_for_facts_follows_the_batch_and_not_the_number_of_facts(tmp_path, model, capsys):
     def rate(rows, batch):
         data = write_rows(tmp_path / f"faq{rows}.jsonl", faq(rows))

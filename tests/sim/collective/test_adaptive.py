@@ -58,6 +58,7 @@ def test_peers_train_every_sample_once_in_their_share_of_the_time(peers, steps):
     assert trained(world) == list(range(8 * steps))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("peers", [1, 3])
 @pytest.mark.parametrize("fetch_s", [0.0, 20.0])
 def test_a_joiner_shortens_the_run_and_nobody_waits_for_its_download(peers, fetch_s):
@@ -68,6 +69,7 @@ def test_a_joiner_shortens_the_run_and_nobody_waits_for_its_download(peers, fetc
     assert len(set(trained(world))) == len(trained(world)) > 0.995 * SAMPLES
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("peers", [1, pytest.param(3, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(("step_s", "exchange_s"), [(4, 0.2), (30, 0.2), (500, 0.2), (1, 100.0)])
 def test_a_slow_machine_or_link_costs_no_more_than_measuring_it(peers, step_s, exchange_s):
@@ -100,6 +102,7 @@ def test_the_work_of_a_killed_peer_is_made_up():
     assert sum(next(iter(world.nodes.values())).work[0].values()) == pytest.approx(SAMPLES, abs=8)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("honest", [1, 3])
 @pytest.mark.parametrize("sample_s", [0.125, 1e-12, None])
 def test_claimed_work_cannot_end_the_run(honest, sample_s):
@@ -186,6 +189,7 @@ def drawn(seed):
     return world
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", [*range(40), 162])
 def test_under_faults_all_end_with_one_state_that_has_the_work(seed):
     world = drawn(seed)

@@ -126,6 +126,8 @@ def test_no_payload_moves_the_model_farther_than_an_honest_one(forged):
     assert math.hypot(honest, attacker) == pytest.approx(0.5)
 
 
+@pytest.mark.slow
+@pytest.mark.guard
 @pytest.mark.parametrize("attack", [ATTACKS["scaled"], Attack(update=noise(1e20))])
 def test_an_honest_majority_learns_despite_an_attacker(attack):
     run = replace(ONE_BYTE, training=replace(ONE_BYTE.training, steps=200))

@@ -58,6 +58,7 @@ def test_the_source_keys_are_kept(tmp_path: Path, family: str) -> None:
     assert config["dtype"] == config["torch_dtype"] == "float32"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("family", ["llama 3", "lfm2"])
 @pytest.mark.parametrize(("tied", "rank"), [(True, 2), (False, 2), (False, 0)])
 def test_merged_and_untied_exports(tmp_path: Path, family: str, tied: bool, rank: int) -> None:

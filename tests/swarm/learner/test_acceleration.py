@@ -63,6 +63,7 @@ def test_the_fused_cross_entropy_equals_the_library(dtype):
     torch.testing.assert_close(*(torch.autograd.grad(losses @ weights, logits) for losses in both))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("spare_bytes", [None, 0], ids=["kept", "recomputed"])
 @pytest.mark.parametrize("family", ["qwen3", "gpt2"])
 def test_fused_adapters_have_the_gradient_of_peft(tmp_path, family, spare_bytes):

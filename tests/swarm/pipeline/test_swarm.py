@@ -245,6 +245,8 @@ def test_who_joins_a_run_that_is_over_gets_its_state() -> None:
     run(main)
 
 
+@pytest.mark.slow
+@pytest.mark.guard
 def test_a_state_other_than_the_committed_one_is_refused() -> None:
     """A donor gives a state that is whole, of the right shape and finite, and not the one its stage committed to."""
 
