@@ -101,7 +101,7 @@ class RoutedMode:
             local.stop(str(error))
         except RemoteProtocolError as error:
             self._diverged = True
-            local.stop(f"{error}; the run needs a lower learning rate")
+            local.stop(f"{error}; the run needs a lower learning rate: `murmura amend --lr RATE`")
         except Exception as error:
             if not (local.stop_if_unfit(error) or local.stop_if_out_of_memory(error, "training")):
                 raise

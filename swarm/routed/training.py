@@ -15,6 +15,7 @@ import trio
 
 from murmura.protocols.answers import Answers
 from murmura.protocols.divergence import Divergence
+from murmura.protocols.routed.settings import RoutedSpec
 from murmura.protocols.run.judging import background_of, loss_limits, result_problem
 from murmura.swarm.data.corpus.split import Corpus, as_corpus, keys_digest
 from murmura.swarm.data.errors import DataError
@@ -96,7 +97,8 @@ class Training:
         await self._resume(learner, corpus, resources)
         best = self._context.checkpoints.best
         if may_recover(run, best):
-            await compute.run_own(recover, run, learner, best, baseline)
+            value_max = run.settings(RoutedSpec).value_max
+            await compute.run_own(recover, run, learner, best, baseline, value_max)
         self._resumed = learner
         try:
             await self._train(learner, resources, max(baseline))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Sequence
 from typing import Final
 
@@ -32,23 +33,34 @@ def probe_losses(learner: Learner) -> list[float]:
     return [learner.score(learner.flat, learner.batches(index)) for index in range(_BATCHES)]
 
 
-def recover(run: RunSpec, learner: Learner, store: BestStore, baseline: Sequence[float]) -> None:
+def recover(
+    run: RunSpec,
+    learner: Learner,
+    store: BestStore,
+    baseline: Sequence[float],
+    value_max: float = math.inf,
+) -> None:
     """Replace a resumed model if it has diverged. On the compute thread.
 
     Args:
       baseline: the `probe_losses` of the initial model.
+      value_max: members reject a model with a parameter of larger magnitude, whatever its loss.
     """
     limits = loss_limits(run, store.history)
-    if all(
+    if _exceeds(learner.flat, value_max) or all(
         loss > initial + HIGH_MARGIN or limits.level(loss) is Level.RUINED
         for loss, initial in zip(probe_losses(learner), baseline, strict=True)
     ):
-        _return_to_best(learner, store)
+        _return_to_best(learner, store, value_max)
+
+
+def _exceeds(values: torch.Tensor, value_max: float) -> bool:
+    return bool(values.max() > value_max or values.min() < -value_max)
 
 
 @torch.no_grad()
-def _return_to_best(learner: Learner, store: BestStore) -> None:
-    """Without a best model, training starts again."""
+def _return_to_best(learner: Learner, store: BestStore, value_max: float) -> None:
+    """Without a usable best model, training starts again."""
     learner.replace_parameters(None)
     learner.trained = 0
     if (best := store.history.best) is not None:
@@ -60,5 +72,8 @@ def _return_to_best(learner: Learner, store: BestStore) -> None:
             for name, view in learner.layout.views(learner.flat).items():
                 spool.copy_into(view, parameters[name])
             learner.trained = best.step
+    if _exceeds(learner.flat, value_max):
+        learner.replace_parameters(None)
+        learner.trained = 0
     store.rewind(learner.trained)
     log.warning("the model had diverged: continuing from step %d", learner.trained)

@@ -137,6 +137,30 @@ def test_a_diverged_expert_is_not_published_even_after_a_restart(play, monkeypat
     play(script)
 
 
+def test_an_amendment_recovers_an_expert_with_excessive_parameters(play, monkeypatch):
+    """Its loss is normal, and its best model is unusable too."""
+    train_batch = Learner.train_batch
+
+    def overshoot(learner):
+        batch = train_batch(learner)
+        learner.flat.data[0] = -100.0
+        return batch
+
+    def evaluate(learner, *, writes=False):
+        return Evaluation(2.0 - learner.trained / STEPS, None)
+
+    async def script(ann, _):
+        with mock.patch.object(Learner, "train_batch", overshoot):
+            await restart(ann)
+        assert "routed.value_max" in ann.mode.progress().problems[0]
+        monkeypatch.setattr(training, "may_recover", lambda run, store: True)
+        await restart(ann)
+        assert (list(ann.experts()), ann.steps_trained) == ([ann.me], 2 * STEPS)
+
+    monkeypatch.setattr(Learner, "evaluate", evaluate)
+    play(script, evaluate_every=1)
+
+
 def test_the_published_step_is_scored_once_and_not_the_last_one(play, monkeypatch):
     scored = []
 
