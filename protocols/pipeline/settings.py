@@ -14,7 +14,7 @@ from murmura.protocols.run.spec import RunSpec
 from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
 from murmura.protocols.schema import Range, SchemaError, Size
 
-Activations: TypeAlias = Literal["exact", "bfloat16", "int8"]
+Activations: TypeAlias = Literal["exact", "bfloat16", "int8", "int4"]
 
 
 @with_earlier_flags
@@ -46,7 +46,7 @@ class PipelineSpec:
     replicas_to_start: Annotated[int, Range(1, 1024)] = 1
     """Replicas per stage required before the first step. After that, one is enough."""
     activations: Activations = "exact"
-    """Quantization of activations and their gradients on the wire: none, or half or a quarter of the bandwidth of float32."""
+    """Quantization of activations and their gradients on the wire: none, or about 16, 8 or 4 bits per value."""
     direct: bool = False
     """Stages exchange activations and gradients directly, so that they bypass the trainer's link. With three stages, a
     microbatch takes four transfers instead of nine."""

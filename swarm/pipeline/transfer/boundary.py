@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import Final
 
@@ -10,14 +11,16 @@ from torch import Tensor
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
+from murmura.protocols.pipeline.boundary import BLOCK
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.averaging.codecs import CODECS, Codec, Int8
 from murmura.swarm.calls import WireTensor
 from murmura.swarm.data.sequences import IGNORED
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.pipeline.transfer.shapes import BLOCK, as_sent
-from murmura.swarm.tensors.wire import check_finite_untrusted, tensor_untrusted, to_wire
+from murmura.swarm.pipeline.transfer import four_bits
+from murmura.swarm.pipeline.transfer.shapes import as_sent
+from murmura.swarm.tensors.wire import check_finite_untrusted, from_wire, tensor_untrusted, to_wire
 
 _CODECS: Final[dict[str, Codec]] = {"bfloat16": CODECS["bfloat16"], "int8": Int8(BLOCK)}
 
@@ -28,32 +31,38 @@ class Boundary:
     def __init__(self, run: RunSpec, thread: ComputeThread) -> None:
         self._run = run
         self._thread = thread
-        self._codec = _CODECS.get(pipeline_of(run).activations)
+        self._kind = pipeline_of(run).activations
 
     async def pack(self, tensor: Tensor) -> tuple[WireTensor, ...]:
         """Encode activations or their gradient for the wire. Raises ClosedError."""
-        if self._codec is None:
+        if self._kind == "exact":
             return (to_wire(tensor),)
         return await self._thread.run_own(self._encode, tensor)
 
     def _encode(self, tensor: Tensor) -> tuple[WireTensor, ...]:
-        assert self._codec is not None
-        return self._codec.encode(tensor.reshape(-1).to(torch.float32))
+        if self._kind == "int4":
+            return tuple(map(to_wire, four_bits.encode(tensor.float())))
+        return _CODECS[self._kind].encode(tensor.reshape(-1).float())
+
+    def _decode(self, sent: Sequence[WireTensor], shape: tuple[int, ...]) -> Tensor:
+        if self._kind == "int4":
+            return four_bits.decode(from_wire(sent[0]), from_wire(sent[1]), shape[2])
+        return _CODECS[self._kind].decode(sent, math.prod(shape)).view(shape)
 
     def unpack_untrusted(self, sent: Sequence[WireTensor], wanted: TensorSpec, what: str) -> Tensor:
         """Validate and decode a received tensor, on a codec thread. Raises RemoteProtocolError only."""
         specs = as_sent(self._run, wanted)
         if len(sent) != len(specs):
             raise RemoteProtocolError(f"{what} must come as {len(specs)} tensors")
-        if self._codec is None or specs == (wanted,):
+        if specs == (wanted,):
             tensor = tensor_untrusted(sent[0], wanted, what)
             if tensor.dtype is torch.int32:
                 self._check_tokens_untrusted(tensor, what)
             return tensor
         if tuple(tensor.spec for tensor in sent) != specs:
-            raise RemoteProtocolError(f"{what} must come as {self._codec.name}")
+            raise RemoteProtocolError(f"{what} must come as {self._kind}")
         dtype = getattr(torch, wanted.dtype)
-        tensor = self._codec.decode(sent, specs[0].shape[0]).to(dtype).view(wanted.shape)
+        tensor = self._decode(sent, wanted.shape).to(dtype)
         check_finite_untrusted(tensor, what)
         return tensor
 

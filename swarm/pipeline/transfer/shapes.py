@@ -6,20 +6,12 @@ width of `model.link`.
 
 from __future__ import annotations
 
-import math
-from typing import Final
-
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.frames import TensorSpec
+from murmura.protocols.pipeline.boundary import encoded_specs
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.models.cut import Cut, cut_for
-
-BLOCK: Final = 64
-"""The elements that share one scale in int8 quantization.
-
-A transformer's few outlier channels then coarsen only their own blocks.
-"""
 
 
 def stage_cut(run: RunSpec, stage: int) -> Cut:
@@ -47,10 +39,7 @@ def as_sent(run: RunSpec, tensor: TensorSpec) -> tuple[TensorSpec, ...]:
     pipeline = pipeline_of(run)
     if pipeline.activations == "exact" or tensor.dtype != pipeline.model.dtype:  # tokens
         return (tensor,)
-    elements = math.prod(tensor.shape)
-    if pipeline.activations == "bfloat16":
-        return (TensorSpec("bfloat16", (elements,)),)
-    return TensorSpec("int8", (elements,)), TensorSpec("float32", (-(-elements // BLOCK),))
+    return encoded_specs(pipeline.activations, *tensor.shape)
 
 
 def target_spec(run: RunSpec, microbatches: int, length: int = 0) -> TensorSpec:

@@ -1,0 +1,33 @@
+"""The wire formats of the activations and gradients between stages (`[pipeline] activations`)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.pipeline.settings import Activations
+
+BLOCK: Final = 64
+"""The values that share a scale in int8, or that are rotated together in int4."""
+
+
+def encoded_specs(
+    kind: Activations, sequences: int, tokens: int, width: int
+) -> tuple[TensorSpec, ...]:
+    """Return the tensors that encode (sequences, tokens, width) values. `kind` is not "exact"."""
+    elements = sequences * tokens * width
+    if kind == "bfloat16":
+        return (TensorSpec("bfloat16", (elements,)),)
+    if kind == "int8":
+        return TensorSpec("int8", (elements,)), TensorSpec("float32", (-(-elements // BLOCK),))
+    codes = TensorSpec("uint8", (sequences, tokens, -(-width // BLOCK) * BLOCK // 2))
+    return codes, TensorSpec("bfloat16", (sequences, 3 * width + 2 * tokens))
+
+
+def boundary_bytes(
+    kind: Activations, sequences: int, tokens: int, width: int, value_bytes: int = 4
+) -> int:
+    """Return the size of one tensor on the wire. `value_bytes` is that of the model's dtype."""
+    if kind == "exact":
+        return sequences * tokens * width * value_bytes
+    return sum(spec.byte_count for spec in encoded_specs(kind, sequences, tokens, width))
