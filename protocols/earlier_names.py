@@ -308,6 +308,7 @@ RENAMED: Final = {
     "swarm.pipeline.reduction:ReductionFailedError": "swarm.pipeline.reduction.all_reduce:ReductionFailedError",
     "swarm.pipeline.reduction:WHOLE_PART_BYTES_MAX": "swarm.pipeline.reduction.all_reduce:WHOLE_PART_BYTES_MAX",
     "swarm.pipeline.stage.throughput:Pace": "PassTimes",
+    "swarm.pipeline.transfer.shapes:BLOCK": "protocols.pipeline.boundary:BLOCK",
     "swarm.routed.exporting:score_experts": "swarm.routed.scoring:score_experts",
     "swarm.script.thread:VectorLearner": "swarm.script.attached:AttachedLearner",
     "swarm.script.thread:model_spec": "swarm.script.attached:model_spec",

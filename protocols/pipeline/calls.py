@@ -117,7 +117,7 @@ class DirectCall:
     input_at: PeerID | None = None
     gradient_at: PeerID | None = None
     patience_s: Annotated[float, Range(0.0, 3600.0)]
-    """Timeout of each fetch."""
+    """How long a fetch may stall. The stage adds to it for large tensors."""
     push_to: PeerID | None = None
     """The member that will get the next call. A result that is kept may be sent there at once."""
     pushed: bool = False

@@ -123,6 +123,7 @@ class Caller:
         deadline_s: float,
         into: Sequence[memoryview] = (),
         rate_min: float = math.inf,
+        progress: ProgressDeadline | None = None,
     ) -> Answer:
         """Call a peer and wait up to `deadline_s` seconds for the response.
 
@@ -131,6 +132,7 @@ class Caller:
         Args:
           into: Buffers for the response tensors; allocated if omitted. A size mismatch is a violation.
           rate_min: Bytes per second at which progress extends the deadline (`ProgressDeadline`).
+          progress: A deadline around this call, which progress extends instead.
 
         Raises:
           CallError: The peer refused the request or the stream.
@@ -142,7 +144,8 @@ class Caller:
         traffic = self._traffic.of(service)
         traffic.calls += 1
         deadline = ProgressDeadline(deadline_s, rate_min)
-        progress = deadline if rate_min < math.inf else None
+        if progress is None and rate_min < math.inf:
+            progress = deadline
         try:
             with deadline.scope:
                 await self._call_pauses.none(peer)

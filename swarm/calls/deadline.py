@@ -23,3 +23,7 @@ class ProgressDeadline:
         """Allow time for one bounded piece. Repeated pieces must not be counted."""
         deadline = min(self.scope.deadline, trio.current_time() + self._grace_s)
         self.scope.deadline = deadline + amount / self.rate_min
+
+    def renew(self) -> None:
+        """Allow `grace_s` from now, after progress other than bytes."""
+        self.scope.deadline = max(self.scope.deadline, trio.current_time() + self._grace_s)

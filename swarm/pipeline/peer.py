@@ -118,6 +118,7 @@ from murmura.swarm.pipeline.trainer.prefetch import Prefetch
 from murmura.swarm.pipeline.trainer.shell import TrainerShell
 from murmura.swarm.pipeline.transfer.direct import DirectTransfer, room_for_transfers
 from murmura.swarm.pipeline.transfer.progress import ProgressService
+from murmura.swarm.pipeline.transfer.shapes import sent_bytes_max
 from murmura.swarm.state.initial import InitialState
 from murmura.swarm.state.transfer import Snapshots
 
@@ -286,7 +287,8 @@ class PipelinePeer:
             self._caller,
             is_member=lambda peer: peer in self.ledger.view,
             spare_bytes=room_for_transfers(run, self._compute.spare_bytes),
-            push_s=run.deadlines.ceiling_s + transfer_s(run),
+            push_s=run.deadlines.ceiling_s,
+            tensor_bytes=sent_bytes_max(run),
         )
         self.reduction = Reduction(
             self.me,
@@ -560,6 +562,7 @@ class PipelinePeer:
             if self.restarting is not None:
                 self.restarting.in_run()
         self.state.learned(record)
+        self.direct_transfer.members_changed()
         self._committing.stop()
         self.reduction.decided(record.index)
         if record.commits_step:

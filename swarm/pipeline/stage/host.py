@@ -46,6 +46,7 @@ from murmura.swarm.hosting.errors import BusyError, ClosedError, NonFiniteError,
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.server import StageServer
 from murmura.swarm.pipeline.stage.tally_host import TallyHost, bit_of
+from murmura.swarm.pipeline.stage.throughput import PassTimes
 from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.pipeline.transfer.direct import DirectTransfer, Gathered, Needed
 from murmura.swarm.pipeline.transfer.progress import WorkInProgress
@@ -119,6 +120,10 @@ class StageHost(TallyHost):
     def microbatches_per_second(self) -> float:
         """This node's measured throughput at the stage; 0 until it is measured."""
         return self._server.pace.microbatches_per_second
+
+    @property
+    def pace(self) -> PassTimes:
+        return self._server.pace
 
     def loss_sum(self) -> float:
         """Sum the losses of the microbatches in this step's gradient. It is 0 except at the last stage."""
@@ -242,7 +247,8 @@ class StageHost(TallyHost):
             return Gathered(tensors)
         work = handed.work
         self._require_grant(peer, work.grant, work.step, bit_of(work.microbatch))
-        gathered = await self._direct_transfer.gather(peer, handed, tensors)
+        with self._in_progress.receiving(peer, work):
+            gathered = await self._direct_transfer.gather(peer, handed, tensors)
         if self.run.has_examples:
             self._require_length(work, gathered)
         return gathered

@@ -14,6 +14,7 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final, TypeAlias
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -62,6 +63,7 @@ from murmura.swarm.calls import (
     StreamClosedError,
     WireTensor,
 )
+from murmura.swarm.calls.deadline import ProgressDeadline
 from murmura.swarm.data.sequences import Sampler, TokenBatch
 from murmura.swarm.pipeline.checks.spot_check import Answered, SpotChecker
 from murmura.swarm.pipeline.trainer.prefetch import Prefetch
@@ -80,6 +82,8 @@ _FETCH_S_MAX: Final = 3600.0
 """The largest timeout that a `DirectCall` can carry."""
 _TRANSFERS: Final = 3
 """Activations or gradients that one call sends and receives, at most."""
+_STREAMS_MAX: Final = 10
+"""Concurrent calls to one member. The other streams to it stay free for the tensors that these calls wait for."""
 _APART_S: Final = 300.0
 """How long to relay the tensors of a member that its neighbours could not reach, as happens between two NATs."""
 
@@ -129,6 +133,7 @@ class TrainerShell:
         """By microbatch: the member to which its latest result is being pushed, and the attempt that may use it."""
         self._apart: dict[PeerID, float] = {}
         """The members whose tensors pass through this trainer, and until when."""
+        self._streams: WeakValueDictionary[PeerID, trio.CapacityLimiter] = WeakValueDictionary()
         self._scopes: dict[int, trio.CancelScope] = {}
 
     @property
@@ -223,12 +228,17 @@ class TrainerShell:
         return CallFailed(now_s, ask.call, code, retry_after_s)
 
     async def _call(
-        self, peer: PeerID, message: object, tensors: tuple[WireTensor, ...], deadline_s: float
+        self,
+        peer: PeerID,
+        message: object,
+        tensors: tuple[WireTensor, ...],
+        deadline_s: float,
+        progress: ProgressDeadline | None = None,
     ) -> Answer:
         plain = encode_for_peers(message)
         if peer != self._me:
             return await self._caller.call(
-                peer, STAGE_SERVICE, plain, tensors, deadline_s=deadline_s
+                peer, STAGE_SERVICE, plain, tensors, deadline_s=deadline_s, progress=progress
             )
         return await self._answer_locally(
             Incoming(peer, Hello(run=self.run.phase_id, role="trainer"), plain, tensors)
@@ -245,14 +255,17 @@ class TrainerShell:
         *,
         patient: bool = True,
     ) -> Answer:
-        """Call a stage. If `patient`, wait for as long as it makes progress."""
-        if peer == self._me or not patient:
+        """Call a stage. Wait while its tensors travel and, if `patient`, while it computes."""
+        if peer == self._me:
             return await self._call(peer, message, tensors, deadline_s)
         work = message.work if isinstance(message, DirectCall) else message
         stall_s = deadline_s + _TRANSFERS * self._transfer_s(deadline_s)
         call = partial(self._call, peer, message, tensors, stall_s + work_s_max(self.run))
         query = ProgressQuery(step=work.step, microbatch=work.microbatch)
-        return await while_progressing(call, self._caller, peer, query, stall_s=stall_s)
+        async with self._streams.setdefault(peer, trio.CapacityLimiter(_STREAMS_MAX)):
+            return await while_progressing(
+                call, self._caller, peer, query, stall_s=stall_s, patient=patient
+            )
 
     def _transfer_s(self, deadline_s: float) -> float:
         """Return the time added per transfer. Deadlines below the ceiling are measured, and include it."""

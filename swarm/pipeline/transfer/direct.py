@@ -1,10 +1,12 @@
 """Direct transfers in a `direct` run: activations go to the next stage, and gradients to the previous one.
 
 A stage keeps its results until the step ends, and the adjacent stage fetches them. The trainer only names their holder.
-A result that does not fit in the cache is returned to the trainer, as in any other run.
+A full cache drops results that have been used. One that still does not fit is returned to the trainer, as in any other run.
 
 If the trainer already knows which member will need a result, the stage also pushes it there, which saves the round trip
 of the fetch. A push is only an optimization: if it is late, refused or lost, the member fetches the tensor.
+
+Transfers take turns (`lanes`). One times out only if it stalls or falls below `RATE_MIN`, however long it has waited.
 """
 
 from __future__ import annotations
@@ -28,12 +30,22 @@ from murmura.protocols.pipeline.calls import (
     PushCall,
     WorkCall,
 )
+from murmura.protocols.pipeline.progress import RATE_MIN
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.tally import Attempt
 from murmura.protocols.replies import ErrorCode
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode_for_peers
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, CallError, Refusal, WireTensor
+from murmura.swarm.calls import (
+    CALL_FAILURES,
+    Answer,
+    Caller,
+    CallError,
+    CallTimeoutError,
+    Refusal,
+    WireTensor,
+)
+from murmura.swarm.pipeline.transfer.lanes import Lanes
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +54,7 @@ _SHARE: Final = 4
 _PUSH_WAIT_S: Final = 1.0
 """The longest wait for a pushed tensor before its sender is queried."""
 _DECLINED_S: Final = 300.0
-"""How long nothing is pushed to a member that had no room."""
+"""How long nothing is pushed to a member that had no room, or did not respond."""
 
 EncodedTensor: TypeAlias = tuple[WireTensor, ...]
 """One tensor in its wire encoding."""
@@ -89,7 +101,8 @@ class DirectTransfer:
     Args:
       is_member: Tensors are served only to members, and fetched only from them.
       spare_bytes: The size of the cache.
-      push_s: The timeout of a push.
+      push_s: How long a transfer may stall, at most.
+      tensor_bytes: The encoded size of the run's largest tensor.
     """
 
     def __init__(
@@ -100,6 +113,7 @@ class DirectTransfer:
         is_member: Callable[[PeerID], bool],
         spare_bytes: int,
         push_s: float,
+        tensor_bytes: int = 0,
     ) -> None:
         self.used_bytes = 0
         self._me = me
@@ -107,13 +121,28 @@ class DirectTransfer:
         self._is_member = is_member
         self._spare_bytes = spare_bytes
         self._cache: dict[_Place, EncodedTensor] = {}
+        self._spent: dict[_Place, None] = {}
+        """The cached results that only a retry would need, oldest first."""
         self._push_s = push_s
+        self._slowest_s = tensor_bytes / RATE_MIN
+        self._outgoing = Lanes(tensor_bytes)
+        self._incoming = Lanes(tensor_bytes)
         self._nursery: trio.Nursery | None = None
         self._pushes: dict[_Place, _Push] = {}
         self._declined_until_s: dict[PeerID, float] = {}
         self._origins: dict[_Place, tuple[PeerID, Attempt]] = {}
         """The sender of each pushed tensor in the cache, and the attempt that may use it."""
         self._arrived = trio.lowlevel.ParkingLot()
+
+    @property
+    def sending_seconds(self) -> float:
+        """The time so far during which this node was pushing a tensor."""
+        return self._outgoing.busy_seconds
+
+    def members_changed(self) -> None:
+        """End the transfers with peers that are no longer members."""
+        for lanes in (self._outgoing, self._incoming):
+            lanes.abandon(lambda peer: not self._is_member(peer))
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Host the pushes until cancelled."""
@@ -129,6 +158,8 @@ class DirectTransfer:
         place = trainer, work.step, work.microbatch, what
         self._drop(place)
         size = _size(encoded)
+        while self._spent and self.used_bytes + size > self._spare_bytes:
+            self._drop(next(iter(self._spent)))
         if self.used_bytes + size > self._spare_bytes:
             return False
         self._cache[place] = encoded
@@ -138,6 +169,7 @@ class DirectTransfer:
     def clear(self) -> None:
         """Empty the cache at the end of a step."""
         self._cache.clear()
+        self._spent.clear()
         self._pushes.clear()
         self._origins.clear()
         self.used_bytes = 0
@@ -152,8 +184,6 @@ class DirectTransfer:
             return False
         if trio.current_time() < self._declined_until_s.get(target, -math.inf):
             return False
-        if self._caller.is_busy(target):
-            return False  # the calls that hold the streams may be waiting for this tensor
         push = self._pushes[place] = _Push(target)
         self._nursery.start_soon(
             self._send, push, PushCall(trainer=trainer, work=call.work), encoded
@@ -162,16 +192,30 @@ class DirectTransfer:
 
     async def _send(self, push: _Push, call: PushCall, encoded: EncodedTensor) -> None:
         try:
-            await self._caller.call(
-                push.target, PUSH_SERVICE, encode_for_peers(call), encoded, deadline_s=self._push_s
-            )
-            push.delivered = True
-        except CALL_FAILURES as error:
-            log.debug("tensor not pushed: peer=%s reason=%s", push.target, error)
-            if isinstance(error, CallError) and error.code == "busy":
-                self._declined_until_s[push.target] = trio.current_time() + _DECLINED_S
+            with trio.CancelScope() as scope:
+                async with self._outgoing.turn(push.target, scope):
+                    push.delivered = await self._deliver(push.target, call, encoded)
         finally:
             push.ended.set()
+        if push.delivered and call.work.kind != "forward":
+            self._spend((call.trainer, call.work.step, call.work.microbatch, "gradient"))
+
+    async def _deliver(self, target: PeerID, call: PushCall, encoded: EncodedTensor) -> bool:
+        if self._caller.is_busy(target):
+            return False  # the calls that hold the streams may be waiting for this tensor
+        message = encode_for_peers(call)
+        try:
+            await self._caller.call(
+                target, PUSH_SERVICE, message, encoded, deadline_s=self._push_s, rate_min=RATE_MIN
+            )
+        except CALL_FAILURES as error:
+            log.debug("tensor not pushed: peer=%s reason=%s", target, error)
+            is_full = isinstance(error, CallError) and error.code == "busy"
+            if is_full or isinstance(error, CallTimeoutError):
+                self._declined_until_s[target] = trio.current_time() + _DECLINED_S
+                self._outgoing.abandon(lambda peer: peer == target)
+            return False
+        return True
 
     def take(self, peer: PeerID, call: PushCall, encoded: EncodedTensor) -> None:
         """Cache a pushed tensor for the trainer's next call. Raises Refusal."""
@@ -195,6 +239,8 @@ class DirectTransfer:
         encoded = self._cache.get(place)
         if encoded is None:
             raise Refusal("not-here", f"this node has no {call.made} of that microbatch")
+        if call.made == "gradient":
+            self._spend(place)
         return Answer(None, encoded)
 
     async def gather(
@@ -209,6 +255,7 @@ class DirectTransfer:
             if gradient is None:
                 raise Refusal("gradient-gone", "the next stage did not supply the gradient")
             fetched["output gradient"] = gradient
+            self._spend((trainer, call.work.step, call.work.microbatch, "output"))
         return Gathered(sent, fetched)
 
     async def _input(self, trainer: PeerID, call: DirectCall, source: PeerID) -> Fetched:
@@ -255,17 +302,32 @@ class DirectTransfer:
             made=made,
             unless_pushed=pushed,
         )
-        service = PUSH_SERVICE if pushed else STAGE_SERVICE
+        with trio.CancelScope() as scope:
+            async with self._incoming.turn(source, scope):
+                if pushed and (found := self._pushed(trainer, work, source)):
+                    return found
+                if encoded := await self._request(source, wanted, call.patience_s):
+                    return Fetched(source, encoded)
+        return self._pushed(trainer, work, source) if pushed else None
+
+    async def _request(self, source: PeerID, wanted: FetchCall, patience_s: float) -> EncodedTensor:
+        """Return a member's tensor, or nothing if it was pushed or is unavailable."""
+        if wanted.unless_pushed:  # the sender times the push, and the one before it
+            service = PUSH_SERVICE
+            stall_s = patience_s + 2 * self._slowest_s
+        else:  # the first byte may wait behind other tensors
+            service = STAGE_SERVICE
+            stall_s = patience_s + min(self._push_s, self._slowest_s)
         try:
             answer = await self._caller.call(
-                source, service, encode_for_peers(wanted), deadline_s=call.patience_s
+                source, service, encode_for_peers(wanted), deadline_s=stall_s, rate_min=RATE_MIN
             )
         except CALL_FAILURES as error:
-            log.info("tensor not fetched: made=%s peer=%s reason=%s", made, source, error)
-            return None
-        if pushed and not answer.tensors:
-            return self._pushed(trainer, work, source)
-        return Fetched(source, tuple(answer.tensors))
+            log.info("tensor not fetched: made=%s peer=%s reason=%s", wanted.made, source, error)
+            if isinstance(error, CallTimeoutError):
+                self._incoming.abandon(lambda peer: peer == source)
+            return ()
+        return tuple(answer.tensors)
 
     def _pushed(self, trainer: PeerID, work: WorkCall, source: PeerID) -> Fetched | None:
         """Remove and return the tensor that `source` has pushed for this attempt."""
@@ -275,7 +337,12 @@ class DirectTransfer:
         encoded = self._drop(place)
         return Fetched(source, encoded) if encoded is not None else None
 
+    def _spend(self, place: _Place) -> None:
+        if place in self._cache:
+            self._spent[place] = None
+
     def _drop(self, place: _Place) -> EncodedTensor | None:
+        self._spent.pop(place, None)
         encoded = self._cache.pop(place, None)
         if encoded is not None:
             self.used_bytes -= _size(encoded)

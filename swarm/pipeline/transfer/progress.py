@@ -16,6 +16,8 @@ from murmura.protocols.pipeline.events import Progressed
 from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.progress import (
     PROGRESS_SERVICE,
+    RATE_MIN,
+    RECEIVING,
     ProgressQuery,
     ProgressReport,
     progress_call_untrusted,
@@ -23,6 +25,7 @@ from murmura.protocols.pipeline.progress import (
 from murmura.protocols.pipeline.view import mask_of, pack_ids
 from murmura.protocols.schema import encode
 from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, CallTimeoutError, Incoming, Refusal
+from murmura.swarm.calls.deadline import ProgressDeadline
 
 _CHANCES: Final = 4
 """Reports or queries within one deadline."""
@@ -33,6 +36,7 @@ class WorkInProgress:
 
     def __init__(self) -> None:
         self._calls: Counter[tuple[PeerID, int, int]] = Counter()
+        self._receiving: Counter[tuple[PeerID, int, int]] = Counter()
         self._leased: Counter[int] = Counter()
         self._finished: set[int] = set()
         self._step = 0
@@ -61,6 +65,19 @@ class WorkInProgress:
             self._calls -= calls
             self._leased -= microbatches
             self._finished.update(microbatches)
+
+    @contextmanager
+    def receiving(self, trainer: PeerID, call: WorkCall) -> Iterator[None]:
+        """Track the part of a call in which it waits for tensors."""
+        calls = Counter([(trainer, call.step, call.microbatch)])
+        self._receiving += calls
+        try:
+            yield
+        finally:
+            self._receiving -= calls
+
+    def is_receiving(self, trainer: PeerID, query: ProgressQuery) -> bool:
+        return (trainer, query.step, query.microbatch) in self._receiving
 
     def has(self, trainer: PeerID, query: ProgressQuery) -> bool:
         return (trainer, query.step, query.microbatch) in self._calls
@@ -116,6 +133,8 @@ class ProgressService:
             self._take(incoming.peer, call)
         elif self._is_stalled() or not self.work.has(incoming.peer, call):
             raise Refusal("not-here", "that call is not making progress here")
+        elif self.work.is_receiving(incoming.peer, call):
+            return Answer(RECEIVING)
         return Answer()
 
     async def run(self) -> None:
@@ -141,36 +160,41 @@ class ProgressService:
                 async with trio.open_nursery() as nursery:  # so that idle stages stay healthy
                     for member in ledger.view.members if self.is_advancing else ():
                         if member.peer != leader:
-                            nursery.start_soon(
-                                _confirmed, self._caller, member.peer, report, period_s
-                            )
+                            nursery.start_soon(_ask, self._caller, member.peer, report, period_s)
             elif report.working or report.reduced_bytes:
-                await _confirmed(self._caller, leader, report, 2 * period_s)
+                await _ask(self._caller, leader, report, 2 * period_s)
 
 
 async def while_progressing(
-    call: Callable[[], Awaitable[Answer]],
+    call: Callable[[ProgressDeadline], Awaitable[Answer]],
     caller: Caller,
     peer: PeerID,
     query: ProgressQuery,
     *,
     stall_s: float,
+    patient: bool = True,
 ) -> Answer:
-    """Await a call until the peer has shown no progress for `stall_s`. Raises CALL_FAILURES."""
-    scope = trio.move_on_after(stall_s)
+    """Await a call until the peer has shown no progress for `stall_s`. Raises CALL_FAILURES.
+
+    Args:
+      call: Extends the given deadline as its own bytes move.
+      patient: Computing counts as progress. Transfers always do, since another replica would repeat them.
+    """
+    deadline = ProgressDeadline(stall_s, RATE_MIN)
     result: Answer | Exception = CallTimeoutError(peer, STAGE_SERVICE, stall_s)
 
     async def watch() -> None:
         while True:
             await trio.sleep(stall_s / _CHANCES)
-            if await _confirmed(caller, peer, query, stall_s):
-                scope.deadline = trio.current_time() + stall_s
+            answer = await _ask(caller, peer, query, stall_s)
+            if answer is not None and (patient or answer.message == RECEIVING):
+                deadline.renew()
 
-    with scope:
+    with deadline.scope:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch)
             try:
-                result = await call()
+                result = await call(deadline)
             except CALL_FAILURES as error:  # raised below, outside an exception group
                 result = error
             nursery.cancel_scope.cancel()
@@ -179,10 +203,9 @@ async def while_progressing(
     return result
 
 
-async def _confirmed(
+async def _ask(
     caller: Caller, peer: PeerID, message: ProgressQuery | ProgressReport, deadline_s: float
-) -> bool:
+) -> Answer | None:
     with suppress(*CALL_FAILURES):
-        await caller.call(peer, PROGRESS_SERVICE, encode(message), deadline_s=deadline_s)
-        return True
-    return False
+        return await caller.call(peer, PROGRESS_SERVICE, encode(message), deadline_s=deadline_s)
+    return None

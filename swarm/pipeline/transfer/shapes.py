@@ -42,6 +42,11 @@ def as_sent(run: RunSpec, tensor: TensorSpec) -> tuple[TensorSpec, ...]:
     return encoded_specs(pipeline.activations, *tensor.shape)
 
 
+def sent_bytes_max(run: RunSpec) -> int:
+    """Return the encoded size of one microbatch's activations, at the full context."""
+    return sum(spec.byte_count for spec in as_sent(run, _activation_spec(run, 1)))
+
+
 def target_spec(run: RunSpec, microbatches: int, length: int = 0) -> TensorSpec:
     """Return (B, T), for the next-token targets. They are uint8 for byte-level models."""
     pipeline = pipeline_of(run)

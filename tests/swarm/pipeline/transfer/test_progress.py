@@ -50,7 +50,7 @@ def test_deadline_follows_progress(
                 host, PROGRESS_SERVICE, answer=member.answer, accept=lambda *_: None
             ).start()
 
-            async def compute() -> Answer:
+            async def compute(deadline) -> Answer:
                 with member.work.tracking(TRAINER, CALL, leased=True):
                     await trio.sleep(500)
                 return Answer()
