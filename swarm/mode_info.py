@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal, TypeAlias
@@ -80,6 +80,17 @@ class StepLoad:
     """The time to encode and decode those bytes. Their transfer takes at least as long."""
     may_skip: bool = False
     """Whether data that exceeds the bandwidth is dropped. Otherwise the step waits for it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StepTime:
+    """The duration of a step whose parts wait for each other."""
+
+    seconds: float
+    utilization: float
+    """The share of it in which an average node computes."""
+    limit: str
+    """What takes the most time. It completes "limited by"."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,6 +227,12 @@ class ModeInfo:
     """Step cost on N nodes, by which `murmura plan` compares modes. If set, the rates from
     `measure` must together cover a sample's full pass through the model.
     """
+    step_time: Callable[[RunSpec, int, Sequence[float], float], StepTime] | None = None
+    """(run, nodes, rates from `measure`, upload in bytes per second). By default, a step's duration
+    follows from `load`.
+    """
+    part_costs: Callable[[RunSpec], tuple[float, ...]] = lambda run: ()
+    """The relative computation of the parts; () if it is proportional to their parameters."""
     joining: Callable[[RunSpec, int, float, float], float | None] | None = None
     """(run, nodes, seconds per step, upload in bytes per second) -> as `Scaling.join_seconds`."""
     shares_work: Callable[[RunSpec], bool] = lambda run: False

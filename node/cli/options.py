@@ -149,6 +149,18 @@ class MemorySizes(click.ParamType[tuple[int, ...]]):
         return tuple(sizes)
 
 
+class Speeds(click.ParamType[tuple[float, ...]]):
+    """Positive numbers such as `40, 12.5`."""
+
+    name = "speeds"
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> tuple[float, ...]:
+        speed = FiniteRange(1e-3, 1e6)
+        return tuple(speed.convert(text, param, ctx) for text in str(value).split(","))
+
+
 class MemorySize(click.ParamType[int]):
     """One of `MemorySizes`."""
 

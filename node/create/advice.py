@@ -9,7 +9,7 @@ from typing import Final
 from murmura.node.create import scaling_rules
 from murmura.node.create.choices import Choices
 from murmura.node.create.findings import Dataset, Findings
-from murmura.node.create.length import FLOPS_PER_CORE, describe_passes
+from murmura.node.create.length import FLOPS_PER_CORE, GPU_FLOPS, describe_passes
 from murmura.protocols.run import RunSpec
 from murmura.swarm.model_files.folder import end_tokens
 
@@ -20,8 +20,6 @@ _GOALS: Final = {
     " memorize every row instead, use `murmura new PATH --teach facts`",
 }
 _YEAR_S: Final = 365 * 86400
-_GPU_FLOPS: Final = 3e13
-"""Assumed for a recent consumer GPU."""
 
 
 def advice_on(run: RunSpec, choices: Choices, found: Findings) -> Iterator[str]:
@@ -86,6 +84,6 @@ def _length_warnings(found: Findings, parameters: int, passes: float) -> Iterato
     if (years := flops / (found.cores * FLOPS_PER_CORE) / _YEAR_S) >= 1:
         yield (
             f"Warning: the run would take about {years:,.1f} years on this machine's CPU, or"
-            f" {flops / _GPU_FLOPS / 86400:,.1f} days on one GPU at {_GPU_FLOPS / 1e12:.0f} TFLOP/s;"
+            f" {flops / GPU_FLOPS / 86400:,.1f} days on one GPU at {GPU_FLOPS / 1e12:.0f} TFLOP/s;"
             " `murmura plan` measures it for your machines"
         )

@@ -48,6 +48,8 @@ class Choices:
     optimizer_bits: Literal[8, 32] | None = None
     memory: tuple[int, ...] = ()
     """Bytes of the machines to plan for: one per stage, or one for all."""
+    tflops: tuple[float, ...] = ()
+    """The speeds of a pipeline's machines: one per stage, or one for all."""
     upload: float = 0.0
     """Upload bandwidth per member, in bytes per second."""
     members: int = 0
@@ -67,9 +69,20 @@ class Choices:
         choices = self
         if self.experts:
             choices = replace(choices, own_data=True, rank=self.rank or EXPERT_RANK)
-        if len(self.memory) > 1:
-            choices = replace(choices, stages=self.stages or len(self.memory))
+        if (machines := max(len(self.memory), len(self.tflops))) > 1:
+            choices = replace(choices, stages=self.stages or machines)
         return choices
+
+    @property
+    def stage_flops(self) -> tuple[float, ...]:
+        """The FLOP/s of each stage's machine; empty if they are not given."""
+        tflops = self.tflops * self.stages if len(self.tflops) == 1 else self.tflops
+        return tuple(1e12 * each for each in tflops)
+
+    @property
+    def unequal_speeds(self) -> tuple[float, ...]:
+        """The value of `pipeline.speeds`."""
+        return self.tflops if len(set(self.tflops)) > 1 else ()
 
     @property
     def run_mode(self) -> str:

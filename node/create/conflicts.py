@@ -51,6 +51,8 @@ _RULES: Final = (
     _Need(lambda c: c.fedprox, "--fedprox", Feature.SHARED_MODEL),
     _Need(lambda c: c.members, "--members", Feature.SHARED_MODEL),
     _Need(lambda c: len(c.memory) > 1, "--memory with several sizes", Feature.SPLIT_MODEL),
+    _Refuse(lambda c: c.tflops and not c.stages, "--tflops with one speed requires --stages"),
+    _Need(lambda c: c.tflops, "--tflops", Feature.SPLIT_MODEL),
     _Need(lambda c: c.stages, "--stages", Feature.SPLIT_MODEL),
     _Need(lambda c: c.shards, "--shards", Feature.SHARDS),
     _Need(lambda c: c.upload, "--upload", Feature.UPLOAD),
@@ -66,6 +68,7 @@ _RULES: Final = (
         lambda c: (c.memory or c.optimizer_bits) and not c.has_model,
         "--memory and --optimizer-bits require --model",
     ),
+    _Refuse(lambda c: c.tflops and not c.has_model, "--tflops requires --model"),
     _Refuse(
         lambda c: (c.stages or c.rank) and not c.has_model,
         "--stages and --lora require --model; `murmura help run-file` shows how to write a pipeline"
@@ -75,6 +78,10 @@ _RULES: Final = (
     _Refuse(
         lambda c: len(c.memory) not in (0, 1, c.stages),
         "--memory takes one size, or one for each of the --stages",
+    ),
+    _Refuse(
+        lambda c: len(c.tflops) not in (0, 1, c.stages),
+        "--tflops takes one speed, or one for each of the --stages",
     ),
     _Refuse(
         lambda c: c.stages and c.members % c.stages, "--members must be a multiple of --stages"

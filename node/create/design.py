@@ -14,7 +14,7 @@ class Work:
 
     tokens: int
     seconds: float
-    """On this machine alone."""
+    """On this machine alone, or on those of `--tflops`."""
     batch: int
     steps: int
     evaluate_every: int

@@ -34,6 +34,10 @@ _STEP_TOKENS: Final = 32_768
 _LONG_RUN_STEPS: Final = 1600
 """From this length on, `_rate` no longer falls. A larger batch never leaves a run with fewer."""
 _BATCH_MAX: Final = 128
+_MICROBATCHES_PER_HOST: Final = 16
+"""Stages then idle for about a sixteenth of a step while the pipeline fills and drains."""
+_PIPELINE_STEPS_MIN: Final = 200
+"""A larger batch never leaves a pipeline with fewer."""
 _LORA_RATE: Final = 2e-3
 _FULL_RATE: Final = 1e-4
 """For 100 steps with 6 layers of width 768; docs/scaling.md has the sweeps."""
@@ -59,8 +63,9 @@ def samples_min(sequences: int, teach: Goal) -> int:
 
 def _work(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Work:
     data = found.data
+    flops = sum(choices.stage_flops) or found.cores * FLOPS_PER_CORE
     # Frozen weights have no gradient, which saves a third of the work.
-    per_second = found.cores * FLOPS_PER_CORE / ((4 + 2 * model.trained_share) * model.parameters)
+    per_second = flops / ((4 + 2 * model.trained_share) * model.parameters)
     tokens = choices.length.in_tokens(
         per_pass=data.tokens,
         per_second=per_second,
@@ -81,7 +86,7 @@ def _work(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Work:
 
 def _usual_batch(choices: Choices, found: Findings, samples: float) -> int:
     if choices.stages:
-        return BATCH
+        return BATCH if found.data.teach == "facts" else _pipeline_batch(choices, samples)
     batch = BATCH // 2 if samples < _SHORT_RUN_SAMPLES else BATCH
     if found.data.teach == "facts":
         # Facts are short rows: a step on one or two takes almost as long as a step on four.
@@ -93,13 +98,25 @@ def _usual_batch(choices: Choices, found: Findings, samples: float) -> int:
     return batch
 
 
+def _pipeline_batch(choices: Choices, samples: float) -> int:
+    """Return the microbatches that keep all stages busy, as far as the run has steps to spare."""
+    if choices.stages == 1:
+        return BATCH
+    filling = _MICROBATCHES_PER_HOST * (choices.members or choices.stages)
+    return max(BATCH, int(min(filling, samples / _PIPELINE_STEPS_MIN, _BATCH_MAX)))
+
+
 def _long_run_batch(samples: float, sequence_tokens: float) -> int:
     """Return the sequences per step that fill several GPUs, as far as the run has steps to spare."""
     return int(min(_STEP_TOKENS / sequence_tokens, samples / _LONG_RUN_STEPS, _BATCH_MAX))
 
 
 def _optimizer(choices: Choices, found: Findings, model: HuggingFaceSpec, work: Work) -> Table:
-    rate = _rate(model, work.steps, work.batch, found.data.teach) if found.has_weights else 1e-3
+    steps = work.steps
+    if choices.stages and work.batch > BATCH:
+        # The rate grows with the square root of the batch, however long the run is.
+        steps = min(steps, math.ceil(_LONG_RUN_STEPS * BATCH / work.batch))
+    rate = _rate(model, steps, work.batch, found.data.teach) if found.has_weights else 1e-3
     return {
         "lr": choices.lr or two_digits(rate),
         "weight_decay": 0.01 if found.has_weights else 0.1,

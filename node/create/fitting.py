@@ -18,7 +18,7 @@ from murmura.node.run.forecast import Machine, describe_need, forecasts, least_n
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.traits import Feature, modes_with
 from murmura.swarm.files.weights import weights_digest
-from murmura.swarm.models.cut import Cut, even_layers, layers_for_memory
+from murmura.swarm.models.cut import Cut, even_layers, layers_for_memory, layers_for_speed
 from murmura.swarm.pipeline.planning.forecast import forecast_of
 
 if TYPE_CHECKING:
@@ -44,6 +44,7 @@ def fitted_draft(
         machines=list(map(Machine, choices.memory)) or [usable_machine(load({}).config)],
         pretrained=found.has_weights,
         may_split=bool(modes_with(Feature.NEW, Feature.SPLIT_MODEL, choices.data_feature)),
+        speeds=choices.unequal_speeds,
     )
     setup = fitter.choose(Setup.of(choices), say)
     if setup.base_bits == 4:
@@ -105,12 +106,14 @@ class Fitter:
       run_of: returns the run that a setup gives.
       machines: one per stage, or one that stands for all.
       pretrained: the model has weights, so that adapters are an option.
+      speeds: of each stage's machine; empty if they are equal.
     """
 
     run_of: Callable[[Setup], RunSpec]
     machines: Sequence[Machine]
     pretrained: bool
     may_split: bool = True
+    speeds: Sequence[float] = ()
 
     def choose(self, wanted: Setup, say: Callable[[str], None]) -> Setup:
         """Return the best setup that fits and keeps the user's choices. Raises ConfigError."""
@@ -146,6 +149,8 @@ class Fitter:
         """Return the setup with its layers assigned to stages, or None if it does not fit."""
         run = self.run_of(setup)
         model = run.model.require(HuggingFaceSpec)
+        if self.speeds:
+            return self._placed_by_speed(setup, run)
         if self._fits(run):  # even stages are the fastest
             return replace(setup, layers=even_layers(model, setup.stages))
         if not setup.stages:
@@ -158,6 +163,17 @@ class Fitter:
             return None
         placed = replace(setup, layers=layers)
         return placed if self._fits(self.run_of(placed)) else None
+
+    def _placed_by_speed(self, setup: Setup, run: RunSpec) -> Setup | None:
+        def fits(stage: int, cut: Cut) -> bool:
+            machine = self.machines[stage % len(self.machines)]
+            return machine.holds(least_need(run, forecast_of(run, cut), machine))
+
+        try:
+            layers = layers_for_speed(run.model.require(HuggingFaceSpec), self.speeds, fits)
+        except ValueError:
+            return None
+        return replace(setup, layers=layers)
 
     def _cost(self, run: RunSpec, cut: Cut) -> int:
         need = least_need(run, forecast_of(run, cut), self.machines[0])
@@ -180,7 +196,7 @@ class Fitter:
         model = self.run_of(wanted).model.require(HuggingFaceSpec)
         free = Setup(rank=min(wanted.rank, _RANK), stages=wanted.stages)
         found = [None if besides else self._first(self._cheaper(free))]
-        if self.may_split and len(self.machines) == 1:
+        if self.may_split and len(self.machines) == 1 and not self.speeds:
             counts = range(max(2, wanted.stages + 1), min(model.layers, _STAGES_MAX) + 1)
             found.append(self._first(replace(wanted, stages=count) for count in counts))
             if besides is None and not any(found):

@@ -9,7 +9,7 @@ from typing import Final
 
 from murmura.node.create.choices import Choices
 from murmura.node.create.design import Design, Work
-from murmura.node.create.draft import Commented, Suggested, Table, two_digits
+from murmura.node.create.draft import Commented, Table, two_digits
 from murmura.node.create.findings import Findings
 
 _SMALL_MODEL: Final = 500_000
@@ -102,21 +102,21 @@ def _gossip(choices: Choices, found: Findings, design: Design) -> Table:
 
 def _pipeline(choices: Choices, found: Findings, design: Design) -> Table:
     replicas = choices.members // choices.stages
+    activations = Commented("int8", 'a quarter of the traffic of "exact"; "int4" halves it again')
     return {
         "stages": Commented(
             choices.stages, "minimum number of nodes; more nodes increase throughput"
         ),
         "layers": None,  # fitting sets these two
         "weights_sha256": None,
+        "speeds": Commented(choices.unequal_speeds or None, "of the stages' machines"),
         "replicas_to_start": Commented(replicas, "of each stage") if replicas > 1 else None,
         "microbatches": Commented(design.work.batch, "microbatches per step"),
         "direct": Commented(
             True, "stages exchange activations directly instead of through one node"
         ),
         "rebalance_s": Commented(300, "how often nodes may move to the slowest stage, in seconds"),
-        "activations": Suggested(
-            "int8", 'reduces activation traffic to a quarter; "bfloat16" halves it'
-        ),
+        "activations": activations if choices.stages > 1 else None,
     }
 
 

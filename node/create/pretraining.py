@@ -30,7 +30,8 @@ def design(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Design:
 
 def _work(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Work:
     data = found.data
-    per_second = found.cores * FLOPS_PER_CORE / (6 * model.parameters)
+    flops = sum(choices.stage_flops) or found.cores * FLOPS_PER_CORE
+    per_second = flops / (6 * model.parameters)
     tokens = choices.length.in_tokens(
         per_pass=data.tokens,
         per_second=per_second,

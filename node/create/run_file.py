@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from murmura.node.create.activations import with_activations
 from murmura.node.create.advice import advice_on
 from murmura.node.create.choices import Choices
 from murmura.node.create.conflicts import refuse_conflicts
@@ -45,7 +46,9 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
         draft = fitted_draft(choices, found, model, say) if model else draft_run(choices, found)
     except DataError as error:
         raise ConfigError(str(error)) from error
-    if choices.upload:
+    if choices.upload and choices.stages:
+        draft = with_activations(draft, choices, found, say)
+    elif choices.upload:
         draft = with_method(draft, found, choices.upload, say)
     if security:
         draft = draft.with_keys("security", security)

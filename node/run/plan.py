@@ -39,6 +39,9 @@ class Plan:
     least_memory: Memory | None = None
     fits: bool | None = None
     """Whether the stated memory holds that. Both are None without a stated memory or a forecast."""
+    utilization: float | None = None
+    limit: str | None = None
+    """As in `StepTime`. Both are None if the mode does not forecast them."""
 
 
 def in_other_modes(run: RunSpec) -> Iterator[RunSpec | str]:
@@ -73,8 +76,9 @@ def plan(
     info = info_of(run.mode)
     assert info.load is not None
     load = info.load(run, nodes)
+    timed = info.step_time(run, nodes, rates, upload_bytes_s) if info.step_time else None
     computes_s = load.samples / _shared_out(rates, nodes)
-    step_s = _step_s(load, computes_s, upload_bytes_s)
+    step_s = timed.seconds if timed else _step_s(load, computes_s, upload_bytes_s)
     largest = max((p.memory_bytes + p.activation_bytes_max for p in forecasts(run)), default=0)
     sent = min(load.sent_bytes + load.waited_bytes, step_s * upload_bytes_s)
     return Plan(
@@ -86,12 +90,14 @@ def plan(
         memory_bytes=program_bytes(run) + largest if largest else 0,
         sent_bytes_per_day=sent / step_s * _DAY_S,
         join_seconds=info.joining(run, nodes, step_s, upload_bytes_s) if info.joining else None,
+        utilization=timed.utilization if timed else None,
+        limit=timed.limit if timed else None,
     )
 
 
 def part_rates(run: RunSpec, samples_per_second: float) -> tuple[float, ...]:
-    """Derive each part's speed from that of the whole model, by its share of the parameters."""
-    sizes = [part.parameters for part in forecasts(run)]
+    """Derive each part's speed from that of the whole model, by its share of the computation."""
+    sizes = info_of(run.mode).part_costs(run) or [part.parameters for part in forecasts(run)]
     sizes = sizes or [1] * max(1, info_of(run.mode).stages(run))
     return tuple(samples_per_second * sum(sizes) / size for size in sizes)
 

@@ -53,6 +53,8 @@ class LedgerSettings:
     """The factor by which heartbeats slow down while the run is idle, so that waiting costs little."""
     rebalance_s: float = 0.0
     """A stage's cooldown after rebalancing (`balance`); 0 disables rebalancing."""
+    speeds: tuple[float, ...] = ()
+    """The speeds for which the stages were cut (`matching`)."""
 
     @property
     def heartbeat_s(self) -> float:

@@ -112,6 +112,8 @@ class Leader:
         """Too many members are silent for the others to decide anything."""
         self.stopped = False
         """This node is shutting down, so it starts no all-reduce that it would not take part in."""
+        self.held = False
+        """The owner is recutting the stages, so no all-reduce starts."""
 
     # --- interface to the member role ---
 
@@ -511,7 +513,7 @@ class Leader:
 
     def _ready(self) -> bool:
         return (
-            not self.stopped
+            not (self.stopped or self.held)
             and self._record.step < self.settings.steps
             and not self._needed()
             and self._view.staffed(self.settings.stages)

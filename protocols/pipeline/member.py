@@ -102,6 +102,7 @@ class Ledger:
       rng: Breaks symmetry between candidates. The simulator seeds it.
       founder: Create the run as its only member, hosting `stage` (or stage 0).
       fits: The stages that this node can hold, the preferred one first. Empty allows any.
+      flops: See `messages.Flops`.
       holds: The committed state that this node kept when it was evicted.
       begins_with: The first record of a term, as agreed by `restart`.
       observer: Follow the records without joining, for the trainer of a node that hosts nothing.
@@ -119,6 +120,7 @@ class Ledger:
         observer: bool = False,
         stage: int | None = None,
         fits: tuple[int, ...] = (),
+        flops: float = 0.0,
         holds: HeldState | None = None,
         now_s: float = 0.0,
         is_relayed: IsRelayed = nobody_is_relayed,
@@ -128,6 +130,7 @@ class Ledger:
         self.settings = settings
         self.wanted_stage = stage
         self.fits = fits
+        self.flops = flops
         self.observer = observer
         self.holds = holds
         self.record: Record | None = None
@@ -142,6 +145,7 @@ class Ledger:
         """This node wants to leave, but holds the last copy of its stage and must keep serving."""
         self.stopped = False
         """This node takes part in no further step."""
+        self.held = False
         self.broken = False
         self.speed = 0.0
         """This node's measured throughput at its stage, in microbatches per second; 0 until it is measured."""
@@ -208,6 +212,12 @@ class Ledger:
     def owes_step(self) -> bool:
         """Whether this member has reduced a step that the next record may commit, or may already have committed."""
         return self.member is not None and self._reducing.is_told
+
+    def hold(self, *, held: bool) -> None:
+        """Keep the run at its step for as long as this node leads, or let it continue."""
+        self.held = held
+        if self.lead is not None:
+            self.lead.held = held
 
     @property
     def wake_at_s(self) -> float:
@@ -582,6 +592,7 @@ class Ledger:
     def _new_leader(self) -> Leader:
         leader = Leader(self.me, self.settings, self._detector)
         leader.stopped = self.stopped
+        leader.held = self.held
         return leader
 
     def _expel(self, reason: str, *, let_go: bool = False) -> list[Effect]:
@@ -601,6 +612,7 @@ class Ledger:
             leaving=self.leaving,
             broken=self.broken,
             fits=self.fits,
+            flops=self.flops,
         )
 
     def _report(self) -> list[Effect]:
@@ -824,7 +836,7 @@ class Ledger:
         return self._maybe_stand(now_s)
 
     def _join_wanted(self) -> JoinWanted:
-        return JoinWanted(self.incarnation, self.wanted_stage, self.holds, self.fits)
+        return JoinWanted(self.incarnation, self.wanted_stage, self.holds, self.fits, self.flops)
 
     def _knock(self, now_s: float) -> list[Effect]:
         """Ask the next contact for admission or, as an observer, for the leader."""

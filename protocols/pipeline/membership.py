@@ -15,6 +15,7 @@ from murmura.protocols.pipeline.balance import Balance
 from murmura.protocols.pipeline.coverage import Coverage
 from murmura.protocols.pipeline.events import LedgerSettings
 from murmura.protocols.pipeline.failure_detector import FailureDetector
+from murmura.protocols.pipeline.matching import Rating, moves_by_speed
 from murmura.protocols.pipeline.messages import JoinWanted, Speed, TallyReport
 from murmura.protocols.pipeline.placement import MemberStatus, Staffing, unknown
 from murmura.protocols.pipeline.view import (
@@ -55,6 +56,7 @@ class Membership:
         self._staffing = Staffing((), stages=settings.stages, step=0)
         self._balance = Balance(settings.rebalance_s)
         self._speeds: dict[PeerID, float] = {}
+        self._ratings: dict[PeerID, Rating] = {}
         self._backoff = Backoff(settings.silence_s)
         self._fetch_backoff = Backoff(settings.silence_s)
         self._fences = Backoff(settings.silence_s, doublings_max=_FENCE_DOUBLINGS_MAX)
@@ -84,6 +86,7 @@ class Membership:
                     self._fetch_backoff.let_in(now_s, member.peer)
                 if member.peer in before:
                     self._fences.let_in(now_s, member.peer)
+        self._ratings = self._ratings_in(view)
         self.joiners = {p: j for p, j in self.joiners.items() if not self.is_admitted(p, j)}
         self._speeds = {p: speed for p, speed in self._speeds.items() if p in view}
         reports = {} if fresh_step else self.reports
@@ -344,7 +347,27 @@ class Membership:
                 member = Member(peer, join.incarnation, staffing.stage_for(join), index)
                 members.append(member)
                 staffing.put(unknown(member))
-        return tuple(sorted(members, key=lambda member: member.peer))
+        members.sort(key=lambda member: member.peer)
+        matched = self._matched(View(tuple(members)))
+        return tuple(changed(members, index, gone=set(), fenced=set(), moved=matched))
+
+    def _matched(self, view: View) -> dict[PeerID, int]:
+        """Return the moves by speed, if this is the view with which training can start."""
+        settings = self.settings
+        if self._record.step != settings.first_step or self.coverage.begun:
+            return {}
+        was_staffed = self._view.staffed(settings.stages, settings.replicas_to_start)
+        if was_staffed or not view.staffed(settings.stages, settings.replicas_to_start):
+            return {}
+        return moves_by_speed(view.members, self._ratings_in(view), settings.speeds)
+
+    def _ratings_in(self, view: View) -> dict[PeerID, Rating]:
+        """A member that was just admitted has not reported yet, so ratings outlast their messages."""
+        if not self.settings.speeds:
+            return {}
+        messages = self.reports | self.joiners
+        ratings = self._ratings | {peer: Rating(m.flops, m.fits) for peer, m in messages.items()}
+        return {peer: each for peer, each in ratings.items() if each.flops and peer in view}
 
 
 def changed(

@@ -37,6 +37,8 @@ SPEED_MAX: Final = 1e6
 ReasonText = Annotated[str, Size(0, 200)]
 Stages = Annotated[tuple[Annotated[int, Range(0, 1023)], ...], Size(0, 1024)]
 """The stages that fit a node's memory, the preferred one first; empty for any. Only in runs with `pipeline.layers`."""
+Flops = Annotated[float, Range(0.0, 1e21)]
+"""A node's benchmark result for `matching`; 0 if it has chosen its stage. Only in runs with `pipeline.speeds`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +58,7 @@ class Heartbeat:
 class TallyReport:
     """Member -> leader: the microbatches in my gradient. It is cumulative, so any later report replaces it."""
 
-    ADDED: ClassVar[tuple[str, ...]] = ("fits",)
+    ADDED: ClassVar[tuple[str, ...]] = ("fits", "flops")
 
     index: Natural
     step: Natural
@@ -69,6 +71,7 @@ class TallyReport:
     broken: bool = False
     """Its gradient of this step cannot be used (device error, non-finite), or its fetch failed: fence it."""
     fits: Stages = ()
+    flops: Flops = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,13 +114,14 @@ class HeldState:
 class JoinWanted:
     """Non-member -> leader: let me host a stage. Repeated until a record admits this incarnation."""
 
-    ADDED: ClassVar[tuple[str, ...]] = ("fits",)
+    ADDED: ClassVar[tuple[str, ...]] = ("fits", "flops")
 
     incarnation: Natural
     stage: Annotated[int, Range(0, 1023)] | None = None
     """None leaves the choice to the leader (protocols.pipeline.placement)."""
     holds: HeldState | None = None
     fits: Stages = ()
+    flops: Flops = 0.0
 
 
 @dataclass(frozen=True, slots=True)

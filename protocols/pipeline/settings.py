@@ -24,7 +24,6 @@ class PipelineSpec:
 
     TRAITS: ClassVar[ModeTraits] = ModeTraits(
         lacks={
-            Feature.UPLOAD: "it has no outer method",
             Feature.OTHER_OPTIMIZERS: "its stages implement only AdamW",
             Feature.OWN_DATA: "it sends tokens and activations to other members",
             Feature.IMAGES: "only language models can be split into stages",
@@ -37,6 +36,7 @@ class PipelineSpec:
         "rebalance_s",
         "layers",
         "weights_sha256",
+        "speeds",
     )
 
     stages: Annotated[int, Range(1, 1024)] = 3
@@ -56,6 +56,8 @@ class PipelineSpec:
     """Layers in each stage; empty balances the computation. If set, nodes tell the leader which stages fit their memory."""
     weights_sha256: Annotated[str, Size(0, 64)] = ""
     """Hash of the weight files' chunk hashes. If set, a node downloads and verifies only its own stage."""
+    speeds: Annotated[tuple[Annotated[float, Range(1e-3, 1e6)], ...], Size(0, 1024)] = ()
+    """Relative speeds of the machines for which `layers` was chosen. If set, nodes are matched to stages by a short benchmark."""
 
     def check_run(self, run: RunSpec) -> None:
         """Reject a model that cannot be split this way, and batches that do not divide into microbatches."""
@@ -83,6 +85,10 @@ class PipelineSpec:
             raise SchemaError(
                 "pipeline.layers",
                 f"must have pipeline.stages ({self.stages}) entries that add up to model.layers ({model.layers})",
+            )
+        if len(self.speeds) not in (0, self.stages):
+            raise SchemaError(
+                "pipeline.speeds", f"must have pipeline.stages ({self.stages}) entries"
             )
         if self.layers and link is not None:
             raise SchemaError("pipeline.layers", "cannot be combined with model.link")
@@ -129,6 +135,7 @@ class Pipeline:
     data: SharedTextSpec
     optimizer: AdamWSpec
     layers: tuple[int, ...] = ()
+    speeds: tuple[float, ...] = ()
 
 
 def pipeline_of(run: RunSpec) -> Pipeline:
@@ -155,4 +162,5 @@ def pipeline_of(run: RunSpec) -> Pipeline:
         data=cast("SharedTextSpec", run.data),
         optimizer=optimizer,
         layers=table.layers,
+        speeds=table.speeds,
     )

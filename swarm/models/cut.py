@@ -59,6 +59,43 @@ def layers_for_memory(
     return tuple(counts)
 
 
+def layers_for_speed(
+    model: LayeredModelSpec, speeds: Sequence[float], fits: Callable[[int, Cut], bool]
+) -> tuple[int, ...]:
+    """Return the `pipeline.layers` whose slowest stage is the fastest, among those that fit.
+
+    Args:
+      speeds: of the stages' machines, in any one unit.
+      fits: whether the machine of a stage can hold these layers.
+    Raises:
+      ValueError: no cut fits these machines.
+    """
+    stages = range(len(speeds))
+    counts = [1] * len(speeds)
+
+    def cut(stage: int, more: int) -> Cut:
+        start = sum(counts[:stage])
+        return Cut(range(start, start + counts[stage] + more), stage == 0, stage == stages[-1])
+
+    while sum(counts) < model.layers:
+        by_time = sorted(stages, key=lambda stage: cost_of(model, cut(stage, 1)) / speeds[stage])
+        growing = next((stage for stage in by_time if fits(stage, cut(stage, 1))), None)
+        if growing is None:
+            break
+        counts[growing] += 1
+    if sum(counts) != model.layers or not all(fits(stage, cut(stage, 0)) for stage in stages):
+        raise ValueError(f"the model's {model.layers} layers do not fit these machines")
+    return tuple(counts)
+
+
+def cost_of(model: LayeredModelSpec, cut: Cut) -> float:
+    """Return a stage's computation, measured in layers. The embedding is only a lookup."""
+    sizes = model.transformer
+    if sizes is None or not cut.is_last:
+        return len(cut.layers)
+    return len(cut.layers) + sizes.vocabulary * sizes.width / sizes.layer_parameters
+
+
 def cut_for(model: LayeredModelSpec, *, stages: int, stage: int, layers: Sequence[int] = ()) -> Cut:
     """Return the layers of one stage of a run's model.
 

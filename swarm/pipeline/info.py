@@ -13,7 +13,7 @@ from murmura.protocols.schema import SchemaError
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.pipeline.planning.forecast import forecast
-from murmura.swarm.pipeline.planning.load import load
+from murmura.swarm.pipeline.planning.load import load, stage_costs, step_time
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_record
 from murmura.swarm.units import Unit
 
@@ -151,6 +151,8 @@ INFO: Final = ModeInfo(
     check_data=check_data,
     forecast=forecast,
     load=load,
+    step_time=step_time,
+    part_costs=stage_costs,
     nodes_to_start=nodes_to_start,
     stages=lambda run: pipeline_of(run).stages,
     weights_sha256=lambda run: run.settings(PipelineSpec).weights_sha256,

@@ -38,6 +38,7 @@ from murmura.swarm.pipeline.final_validation import FinalValidation
 from murmura.swarm.pipeline.generation import Generation
 from murmura.swarm.pipeline.info import MODE
 from murmura.swarm.pipeline.peer import PipelinePeer
+from murmura.swarm.pipeline.planning.measure import rating
 from murmura.swarm.pipeline.planning.sizing import checkpoint_bytes, placement_of
 from murmura.swarm.pipeline.planning.step_times import StepTimes
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, Journal
@@ -170,6 +171,7 @@ class PipelineMode:
             restart=restart,
             stage=stage,
             fits=fits,
+            flops=await rating(self._run, stage, resources.compute),
             folder=context.folder,
             initial=self._initial_state(resources),
             given_up=self._given_up,

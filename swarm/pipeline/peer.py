@@ -158,6 +158,7 @@ def ledger_settings(run: RunSpec) -> LedgerSettings:
         work_s_max=work_s_max(run),
         lease_s=max(_LEASE_S, transfer_s(run)),
         rebalance_s=pipeline.rebalance_s,
+        speeds=pipeline.speeds,
     )
 
 
@@ -171,7 +172,7 @@ class PipelinePeer:
       in_flight: The number of concurrent microbatches of this node's trainer.
       initial: The initial state of a run that starts from another run's checkpoint.
       given_up: The history that this node has abandoned in order to join another.
-      fits: See `PeerOptions`.
+      fits, flops: See `PeerOptions`.
       folder: See `PeerOptions`.
       sign: Signs the leases that this node assigns as the leader.
     """
@@ -197,6 +198,7 @@ class PipelinePeer:
         initial: InitialState | None = None,
         given_up: HistoryEndsError | None = None,
         fits: tuple[int, ...] = (),
+        flops: float = 0.0,
         folder: Path | None = None,
     ) -> None:
         self.run_spec = run
@@ -214,6 +216,7 @@ class PipelinePeer:
         self._observer = observer
         self._wanted_stage = fits[0] if founder and fits and stage is None else stage
         self._fits = fits
+        self._flops = flops
         self._caller = caller
         self._guard = guard
         self._compute = compute
@@ -622,6 +625,7 @@ class PipelinePeer:
             observer=self._observer,
             stage=self._wanted_stage,
             fits=self._fits,
+            flops=self._flops,
             holds=holds,
             begins_with=begins_with,
             now_s=trio.current_time(),

@@ -63,6 +63,8 @@ class PeerOptions:
     """The initial number of concurrent microbatches of this node's trainer."""
     fits: tuple[int, ...] = ()
     """The stages that this node can hold, the preferred one first; empty for any."""
+    flops: float = 0.0
+    """This node's benchmark result, if the leader may choose its stage by speed."""
     folder: Path | None = None
     """For large temporary files; with None they stay in memory."""
 
@@ -101,6 +103,7 @@ async def open_peer(
             initial=options.initial,
             given_up=options.given_up,
             fits=options.fits,
+            flops=options.flops,
             folder=options.folder,
         )
         guard.allow_body(limits_of(run).body_bytes_max)

@@ -13,6 +13,7 @@ from murmura.node.cli.options import (
     LargeCount,
     MemorySizes,
     PeerIdType,
+    Speeds,
     dataset_options,
 )
 from murmura.node.create.choices import Choices
@@ -68,7 +69,7 @@ from murmura.protocols.run.traits import Feature, modes_with
     "--hours",
     type=FiniteRange(0.0, 1e5, min_open=True),
     metavar="N",
-    help="Length of the run as the estimated time on this machine's CPU. More nodes finish sooner.",
+    help="Length of the run as the estimated time on this machine's CPU, or at --tflops. More nodes finish sooner.",
 )
 @click.option(
     "--passes",
@@ -86,7 +87,7 @@ from murmura.protocols.run.traits import Feature, modes_with
     "--batch",
     type=click.IntRange(1, 1 << 16),
     metavar="N",
-    help="Sequences per step: of all nodes together, or with --own-data of each. [default: 4 to 16; more from scratch]",
+    help="Sequences per step: of all nodes together, or with --own-data of each. [default: 4 to 16; more from scratch and in long runs]",
 )
 @click.option(
     "--chat-template/--no-chat-template",
@@ -146,9 +147,17 @@ from murmura.protocols.run.traits import Feature, modes_with
     " a stage for each. Requires --model or --size. [default: this machine's]",
 )
 @click.option(
+    "--tflops",
+    type=Speeds(),
+    metavar="N[,...]",
+    help="Sustained TFLOP/s of a pipeline's machines, in the order of --memory, e.g. 40,20,20."
+    " Faster machines get more layers. [default: equal speeds]",
+)
+@click.option(
     "--upload",
     type=Bandwidth(),
-    help="Choose the outer method for this upload bandwidth, e.g. 5Mbit; see `murmura help methods`.",
+    help="Upload bandwidth per member, e.g. 5Mbit. Chooses the compression of a pipeline's"
+    " activations, or else the outer method; see `murmura help methods`.",
 )
 @click.option(
     "--members",

@@ -190,6 +190,8 @@ def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterato
                 " the samples, and ends no sooner."
             )
     for row in planned.plans:
+        if row.limit and row.mode == run.mode:
+            yield f"The machines compute {row.utilization:.0%} of the time, limited by {row.limit}."
         if row.least_memory:
             verdict = "fits" if row.fits else "does not fit"
             yield f"In {row.mode} mode, the run {verdict}: a node needs at least {row.least_memory}."

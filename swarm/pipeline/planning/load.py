@@ -1,42 +1,122 @@
-"""The compute and traffic of one pipeline step, for `murmura plan`. Does not import torch."""
+"""The traffic and duration of one pipeline step, for `murmura plan`. Does not import torch.
+
+The first microbatch passes through all stages and links in turn. The others follow at the pace of
+the busiest one, and the step ends with the all-reduce and the commit.
+"""
 
 from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.mode_info import StepLoad
-from murmura.swarm.pipeline.planning.forecast import forecast
-from murmura.swarm.pipeline.transfer.shapes import as_sent, output_spec
+from murmura.swarm.mode_info import StepLoad, StepTime
+from murmura.swarm.models import footprint
+from murmura.swarm.models.cut import cost_of
+from murmura.swarm.pipeline.transfer.shapes import as_sent, output_spec, stage_cut
+
+ROUND_TRIP_S: Final = 0.05
+"""Typical between homes on one continent."""
+_COMMIT_ROUND_TRIPS: Final = 2.5
+_COPIES_SHARE: Final = 0.1
+"""The most of a link that copies of adapters take."""
+
+
+def stage_costs(run: RunSpec) -> tuple[float, ...]:
+    """Return each stage's computation, measured in layers."""
+    pipeline = pipeline_of(run)
+    return tuple(cost_of(pipeline.model, stage_cut(run, s)) for s in range(pipeline.stages))
 
 
 def load(run: RunSpec, nodes: int) -> StepLoad:
-    """Return the load of one step on this many nodes, spread evenly over the stages."""
-    pipeline = pipeline_of(run)
-    model = pipeline.model
-    stages = pipeline.stages
-    size = DTYPE_BYTES[model.dtype]
-    activations = (
-        sum(spec.byte_count for spec in as_sent(run, output_spec(run, 0, 1))) if stages > 1 else 0
-    )
-    sent = pipeline.microbatches * _transfers(stages, direct=pipeline.direct) * activations / nodes
-    replicas = nodes / stages
-    largest = max((part.parameters for part in forecast(run)), default=0)
-    reduced = 2 * (replicas - 1) / replicas * largest * size if replicas > 1 else 0.0
-    others = (nodes - 1) / nodes
+    """Return the load of one step on the busiest of this many nodes."""
+    replicas = _replicas(stage_costs(run), nodes)
     return StepLoad(
-        samples=run.training.batch, sent_bytes=sent * others, waited_bytes=reduced * others
+        samples=run.training.batch,
+        sent_bytes=pipeline_of(run).microbatches
+        * _tensor_bytes(run)
+        * max(_uploads(run, replicas)),
+        waited_bytes=_reduced_bytes(run, replicas),
     )
 
 
-def _transfers(stages: int, *, direct: bool) -> int:
-    """Return how often a microbatch's activations or their gradient are sent.
+def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: float) -> StepTime:
+    """Forecast a step.
 
-    A direct run sends them once in each direction between adjacent stages. Otherwise they pass through the trainer. In
-    the forward pass, every stage but the last returns activations, and every stage but the first receives them. In the
-    backward pass, the first stage receives a gradient, and each middle stage its input and a gradient. Every stage but
-    the first returns a gradient.
+    Args:
+      rates: One host's samples per second at each stage.
     """
-    if stages == 1:
+    pipeline = pipeline_of(run)
+    passes_s = [pipeline.sequences / rate for rate in rates]
+    replicas = _replicas(passes_s, nodes)
+    has_copies = run.model.lora is not None and min(replicas) == 1
+    tensor_s = _tensor_bytes(run) / (upload_bytes_s * (1 - _COPIES_SHARE * has_copies))
+    uploads = _uploads(run, replicas)
+
+    queues_s = {}
+    path_s = sum(passes_s)
+    for stage, hosts in enumerate(replicas):
+        queued = max(0, pipeline.microbatches - hosts)
+        queues_s[f"the computation of stage {stage}"] = queued * passes_s[stage] / hosts
+        queues_s[f"the upload link of stage {stage}"] = queued * uploads[stage] * tensor_s
+        path_s += hosts * uploads[stage] * tensor_s
+    busiest = max(queues_s, key=queues_s.__getitem__)
+
+    round_trips = 2 * (pipeline.stages - 1) + _COMMIT_ROUND_TRIPS if nodes > 1 else 0
+    parts_s = {
+        busiest: queues_s[busiest],
+        "too few microbatches to fill the stages": path_s,
+        "the all-reduce between replicas": _reduced_bytes(run, replicas) / upload_bytes_s,
+        "network latency": round_trips * ROUND_TRIP_S,
+    }
+    seconds = sum(parts_s.values())
+    return StepTime(
+        seconds=seconds,
+        utilization=pipeline.microbatches * sum(passes_s) / (sum(replicas) * seconds),
+        limit=max(parts_s, key=parts_s.__getitem__),
+    )
+
+
+def _replicas(costs: Sequence[float], nodes: int) -> list[int]:
+    """Give each stage one node, and each further node to the slowest stage."""
+    replicas = [1] * len(costs)
+    for _ in range(nodes - len(costs)):
+        replicas[max(range(len(costs)), key=lambda stage: costs[stage] / replicas[stage])] += 1
+    return replicas
+
+
+def _tensor_bytes(run: RunSpec) -> int:
+    """Return the size on the wire of an average microbatch's activations, or of their gradient."""
+    if pipeline_of(run).stages == 1:
         return 0
-    return 2 * (stages - 1) if direct else 5 * stages - 6
+    length = round(run.data.example_tokens or 0) if run.has_examples else 0
+    return sum(spec.byte_count for spec in as_sent(run, output_spec(run, 0, 1, length)))
+
+
+def _uploads(run: RunSpec, replicas: Sequence[int]) -> list[float]:
+    """Return the tensors that one host of each stage uploads, per microbatch of the run.
+
+    A stage sends one to each adjacent stage. Without `direct`, they go to the trainer, which passes
+    them on, and also repeats the input of each middle stage for its backward pass.
+    """
+    last = len(replicas) - 1
+    results = [((stage > 0) + (stage < last)) / hosts for stage, hosts in enumerate(replicas)]
+    if pipeline_of(run).direct or not last:
+        return results
+    nodes = sum(replicas)
+    as_trainer = (3 * last - 1) / nodes
+    remote_share = (nodes - 1) / nodes
+    return [(own + as_trainer) * remote_share for own in results]
+
+
+def _reduced_bytes(run: RunSpec, replicas: Sequence[int]) -> float:
+    """Return the most that a node uploads in its stage's all-reduce."""
+    model = run.model.transformer
+    if model is None:
+        return 0.0
+    return DTYPE_BYTES[model.dtype] * max(
+        2 * (hosts - 1) / hosts * footprint.trained_parameters(model, stage_cut(run, stage))
+        for stage, hosts in enumerate(replicas)
+    )

@@ -1,4 +1,4 @@
-"""Measures this machine's throughput at each stage, for `murmura bench`. Imports torch."""
+"""Measures this machine's throughput for `murmura bench` and for placement. Imports torch."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from torch import Tensor
 
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.device import find_device, precision
 from murmura.swarm.measuring import Measured, rate
 from murmura.swarm.pipeline.stage.model import HostedStage, open_stage
 from murmura.swarm.pipeline.transfer.shapes import input_spec, target_spec
@@ -19,6 +21,7 @@ _STEPS: Final = 2
 """The first step allocates the optimizer's state."""
 _SPARE_BYTES: Final = 1 << 40
 """One microbatch's activations fit on any machine that can hold the stage."""
+_RATING_S: Final = 0.5
 
 
 def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") -> Iterator[Measured]:
@@ -34,6 +37,26 @@ def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") ->
         del hosted  # two stages may not fit
         each_s = microbatch_s + step_s / pipeline.microbatches
         yield Measured(f"stage {stage}", pipeline.sequences / each_s, "samples/s")
+
+
+async def rating(run: RunSpec, stage: int | None, compute: ComputeThread) -> float:
+    """Return the FLOP/s by which the leader places this node, or 0 if it need not.
+
+    Args:
+      stage: The stage that the node has chosen.
+    """
+    if stage is not None or not pipeline_of(run).speeds:
+        return 0.0
+    return await compute.run_own(_matmul_flops, compute.device)
+
+
+def _matmul_flops(wanted: str) -> float:
+    device = torch.device(find_device(wanted))
+    size = 1024 if device.type == "cpu" else 4096
+    matrix = torch.ones(size, size, device=device)
+    with precision(device):
+        # Reading an element waits for the device.
+        return 2 * size**3 * rate(lambda: (matrix @ matrix)[0, 0].item(), _RATING_S)
 
 
 def _step_s(hosted: HostedStage) -> float:

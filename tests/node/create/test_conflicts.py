@@ -39,6 +39,9 @@ def test_there_is_a_table_for_each_mode_that_declares_one():
         ("--model ./m --base-bits 8", "requires --lora"),
         ("--model ./m --memory 8GB,8GB --stages 3", "one for each of the --stages"),
         ("--model ./m --memory 8GB,8GB --members 3", "a multiple of --stages"),
+        ("--model ./m --memory 8GB,8GB --tflops 3,2,1", "one for each of the --stages"),
+        ("--model ./m --stages 3 --tflops 2,1", "--tflops takes one speed"),
+        ("--model ./m --tflops 20", "requires --stages"),
         ("--own-data --validation 0", "needs validation data"),
     ],
 )
@@ -50,9 +53,9 @@ def test_a_conflict_is_named(flags, message, capsys):
     ("flags", "mode", "feature"),
     [
         ("--stages 2 --own-data", "pipeline", Feature.OWN_DATA),
-        ("--stages 2 --upload 5Mbit", "pipeline", Feature.UPLOAD),
         ("--own-data --mode gossip --stages 2", "gossip", Feature.SPLIT_MODEL),
         ("--experts --memory 8GB,8GB", "routed", Feature.SPLIT_MODEL),
+        ("--experts --upload 5Mbit", "routed", Feature.UPLOAD),
         ("--experts --shards", "routed", Feature.SHARDS),
         ("--experts --members 2", "routed", Feature.SHARED_MODEL),
         ("--experts --fedprox 0.1", "routed", Feature.SHARED_MODEL),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import click
@@ -48,15 +49,45 @@ def test_one_machine_is_as_fast_as_itself() -> None:
     assert found.sent_bytes_per_day == 0
 
 
-@pytest.mark.parametrize("mode", ["collective", "gossip", "pipeline"])
+@pytest.mark.parametrize("mode", ["collective", "gossip"])
 @pytest.mark.usefixtures("without_host_work")
 def test_with_endless_lines_each_machine_counts_whole(mode: str) -> None:
     table = {"gather_floor_s": 0.0} if mode == "collective" else {}
     assert times(run_of(mode, **table), 6, upload_bytes_s=1e15) == pytest.approx(6, rel=1e-3)
 
 
-def test_machines_are_shared_out_among_parts_that_cost_more_and_less() -> None:
+def full_pipeline() -> RunSpec:
+    """With this many microbatches, filling the stages takes no noticeable time."""
     run = run_of("pipeline")
+    table = replace(run.table, microbatches=1 << 16)
+    return replace(run, table=table, training=replace(run.training, batch=1 << 16))
+
+
+def test_in_a_full_pipeline_each_machine_counts_whole() -> None:
+    assert times(full_pipeline(), 6, upload_bytes_s=1e15) == pytest.approx(6, rel=1e-3)
+
+
+@pytest.mark.parametrize(
+    ("microbatches", "samples_s", "tensor_s", "step_s", "limit"),
+    [
+        (16, (1, 1, 2), 0.1, 4 + 0.4 + 15 * 2, "the computation of stage 2"),
+        (16, (1, 1, 2), 3, 4 + 12 + 15 * 6, "the upload link of stage 1"),
+        (1, (1, 1, 1), 0.1, 16 * 3.4, "too few microbatches to fill the stages"),
+        (16, (1e-9,) * 3, 1e-9, 0, "network latency"),
+    ],
+)
+def test_a_pipeline_fills_and_then_follows_its_busiest_part(
+    microbatches, samples_s, tensor_s, step_s, limit
+) -> None:
+    run = run_of("pipeline", microbatches=microbatches, direct=True)
+    rates = [1 / seconds for seconds in samples_s]
+    found = plan(run, 3, rates, alone=1.0, upload_bytes_s=128 * 256 * 4 / tensor_s)
+    assert 16 / found.samples_per_second == pytest.approx(step_s + 6.5 * 0.05)
+    assert found.limit == limit
+
+
+def test_machines_are_shared_out_among_parts_that_cost_more_and_less() -> None:
+    run = full_pipeline()
     found = [
         plan(run, nodes, [40.0, 40.0, 20.0], alone=10.0, upload_bytes_s=1e15).samples_per_second
         for nodes in (3, 4, 5, 7)

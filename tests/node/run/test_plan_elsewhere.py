@@ -78,7 +78,9 @@ def test_a_stated_speed_replaces_the_benchmark_in_every_mode(planned):
         (500, 20)
     )
     assert [row["mode"] for row in found["plans"]] == ["collective", "pipeline", "gossip"]
-    assert all(5 < row["times_one_machine"] < 6.001 for row in found["plans"][1:])
+    _, pipeline, gossip = found["plans"]
+    assert 5 < gossip["times_one_machine"] < 6.001
+    assert pipeline["times_one_machine"] == pytest.approx(6 * pipeline["utilization"])
     assert [row["fits"] for row in found["plans"]] == [None] * 3
 
 

@@ -1,0 +1,93 @@
+"""What `murmura new` chooses for a pipeline's links, batch and stages."""
+
+import dataclasses
+import itertools
+import math
+
+import click
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from murmura.node.cli.options import Speeds
+from murmura.node.create.activations import with_activations
+from murmura.node.create.choices import Choices
+from murmura.node.create.drafting import draft_run
+from murmura.node.create.fitting import Fitter, Setup
+from murmura.node.run.forecast import Machine
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.protocols.run.model import LoraSpec
+from murmura.swarm.models.cut import cost_of, cut_for, layers_for_speed
+from tests.node.create.findings import findings
+
+MODEL = HuggingFaceSpec(
+    kind="huggingface",
+    sha256="0" * 64,
+    parameters=32_763_876_352,
+    layers=64,
+    width=5120,
+    vocabulary=152_064,
+    context=512,
+    lora=LoraSpec(rank=16, alpha=32.0, targets=tuple("qkvogud")),
+    base_bits=4,
+)
+FOUND = findings(MODEL, context=512)
+
+
+def choices(**options):
+    return Choices(name="large", stages=3, rank=16, **options)
+
+
+@pytest.mark.parametrize("tokens", [10**5, 10**7])
+@pytest.mark.parametrize(
+    ("mbit", "tflops", "kind"), [(20, (), "int4"), (1000, (), "int8"), (20, (1,), "int8")]
+)
+def test_four_bits_are_chosen_only_if_the_machines_would_wait(mbit, tflops, kind, tokens):
+    given = choices(upload=mbit * 1e6 / 8, tflops=tflops, tokens=tokens)
+    draft = with_activations(draft_run(given, FOUND), given, FOUND, print)
+    assert draft.run().table.activations == kind
+
+
+@pytest.mark.parametrize(("samples", "batch"), [(800, 8), (4000, 20), (10**4, 48), (10**6, 48)])
+def test_microbatches_and_the_rate_grow_once_a_run_has_steps_to_spare(samples, batch):
+    run = draft_run(choices(tokens=samples * 513), FOUND).run()
+    small = draft_run(choices(tokens=samples * 513, batch=8), FOUND).run()
+    assert run.table.microbatches == batch
+    assert run.optimizer.lr / small.optimizer.lr == pytest.approx(math.sqrt(batch / 8), rel=0.05)
+
+
+def test_a_faster_machine_gets_more_layers_as_far_as_its_memory_allows():
+    def run_of(setup):
+        draft = draft_run(choices(), FOUND)
+        return draft.with_keys("pipeline", {"layers": setup.layers or None}).run()
+
+    def layers(*gigabytes):
+        machines = [Machine(size << 30) for size in gigabytes]
+        fitter = Fitter(run_of, machines, pretrained=True, speeds=(2, 1, 1))
+        return fitter.choose(Setup(rank=16, base_bits=4, stages=3), print).layers
+
+    assert layers(24) == (33, 16, 15)
+    assert 22 < layers(12, 24, 24)[0] < 33
+
+
+@given(st.tuples(*[st.floats(0.1, 10)] * 3), st.tuples(*[st.integers(3, 8)] * 3))
+def test_no_cut_that_fits_has_a_faster_slowest_stage(speeds, most):
+    model = dataclasses.replace(MODEL, layers=8, parameters=4 * 10**9)
+
+    def slowest(layers):
+        cuts = (cut_for(model, stages=3, stage=stage, layers=layers) for stage in range(3))
+        return max(cost_of(model, cut) / speed for cut, speed in zip(cuts, speeds, strict=True))
+
+    fitting = [c for c in itertools.product(*(range(1, n + 1) for n in most)) if sum(c) == 8]
+    chosen = layers_for_speed(model, speeds, lambda stage, cut: len(cut.layers) <= most[stage])
+    assert chosen in fitting
+    assert slowest(chosen) == min(map(slowest, fitting))
+
+
+@given(st.text("0123456789., -einfa"))
+def test_any_text_gives_speeds_or_a_usage_error(text):
+    try:
+        speeds = Speeds()(text)
+    except click.BadParameter:
+        return
+    assert all(0 < speed < math.inf for speed in speeds)
