@@ -115,8 +115,8 @@ class Int8:
 
     def encode(self, values: Tensor) -> tuple[WireTensor, ...]:
         elements = values.numel()
-        quantized = torch.empty(elements, dtype=torch.int8)
-        scales = torch.empty(-(-elements // self._block))
+        quantized = values.new_empty(elements, dtype=torch.int8)
+        scales = torch.empty(-(-elements // self._block), device=values.device)
         for start, end, rows in self._pieces(elements):
             block = values[start:end].view(rows, -1)
             first = start // self._block

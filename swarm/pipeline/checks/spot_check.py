@@ -29,7 +29,7 @@ from murmura.protocols.pipeline.view import View
 from murmura.protocols.run import RunSpec
 from murmura.swarm.calls import CALL_FAILURES, Refusal, WireTensor
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.pipeline.transfer.boundary import Boundary
+from murmura.swarm.pipeline.transfer.boundary import Boundary, coding_error
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor
 from murmura.swarm.pipeline.transfer.shapes import input_spec, output_spec
 
@@ -100,6 +100,7 @@ class SpotChecker:
         self._me = me
         self._codec = codec
         self._boundary = Boundary(run, codec)
+        self._tolerance = math.hypot(_FAR, coding_error(run))
         self._rng = rng
         self._leads = leads
         self._view = view
@@ -188,7 +189,7 @@ class SpotChecker:
                 log.debug("spot check unanswered: peer=%s reason=%s", peer, error)
                 continue  # most often the step is over
             answers[peer] = await self._tensor(answered, made)
-        odd = await self._codec.run_own(_odd_ones, answers, self._me)
+        odd = await self._codec.run_own(_odd_ones, answers, self._me, self._tolerance)
         if odd is None:
             log.warning(
                 "replicas disagree, and no majority identifies the faulty one: stage=%d", ask.stage
@@ -211,23 +212,29 @@ class SpotChecker:
             return None
 
 
-def _odd_ones(answers: Mapping[PeerID, Tensor | None], me: PeerID) -> list[PeerID] | None:
+def _odd_ones(
+    answers: Mapping[PeerID, Tensor | None], me: PeerID, tolerance: float
+) -> list[PeerID] | None:
     """Return the peers that differ from this node's result, or else from the majority's. Return None if there is neither."""
     judges = (me,) if me in answers else tuple(answers)
     for judge in judges:
-        odd = [peer for peer, made in answers.items() if not _are_alike(answers[judge], made)]
+        odd = [
+            peer
+            for peer, made in answers.items()
+            if not _are_alike(answers[judge], made, tolerance)
+        ]
         if judge == me or 2 * len(odd) < len(answers):
             return odd
     return None
 
 
-def _are_alike(one: Tensor | None, other: Tensor | None) -> bool:
+def _are_alike(one: Tensor | None, other: Tensor | None, tolerance: float) -> bool:
     if one is None or other is None:
         return False
     longest = max(float(one.norm()), float(other.norm()))
-    if not float((one - other).norm()) <= _FAR * longest < math.inf:
+    if not float((one - other).norm()) <= tolerance * longest < math.inf:
         return False
     # The first token of a pretrained model can outweigh all others together.
     norms = one.norm(dim=-1).maximum(other.norm(dim=-1))
-    far = (one - other).norm(dim=-1) > _FAR * norms.clamp(min=_SMALL_TOKEN * norms.mean())
+    far = (one - other).norm(dim=-1) > tolerance * norms.clamp(min=_SMALL_TOKEN * norms.mean())
     return float(far.float().mean()) <= _FAR_TOKENS_MAX

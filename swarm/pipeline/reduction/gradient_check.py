@@ -7,6 +7,7 @@ have delivered, so they cannot be honest only when checked.
 from __future__ import annotations
 
 import logging
+import math
 import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -23,6 +24,7 @@ from murmura.protocols.pipeline.rejections import Rejection
 from murmura.protocols.pipeline.screening import Observed, Screening
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import View, ids_of
+from murmura.protocols.run import RunSpec
 from murmura.swarm.averaging.butterfly import part_slices
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.checks.recompute import Replay
@@ -31,11 +33,14 @@ from murmura.swarm.pipeline.reduction.all_reduce import Reduction
 from murmura.swarm.pipeline.stage.gradient import ReducedGradient
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.trainer.shell import TrainerShell
+from murmura.swarm.pipeline.transfer.boundary import coding_error
 
 log = logging.getLogger(__name__)
 
 _TOLERANCE: Final = 0.5
 """Relative to the recomputed norm. Rounding to bfloat16 accumulates through all stages, in both directions."""
+_AMPLIFICATION: Final = 2.0
+"""Bounds how much one boundary's `coding_error` changes a gradient. Pretrained models reach 1.7."""
 _PART_SHARE_MIN: Final = 0.05
 """A part with less of the whole gradient's norm is given the tolerance of this share."""
 
@@ -49,6 +54,7 @@ class _Sketches:
     own: Tensor
     sums: Tensor
     contributions: Mapping[PeerID, Tensor]
+    tolerance: float
 
     def observed(self, microbatches: int) -> list[Observed]:
         def compare(peer: PeerID, sketch: Tensor, part: int) -> Observed:
@@ -68,27 +74,35 @@ class _Sketches:
 
     def mismatch(self, recomputed: Mapping[PeerID, Sequence[Tensor]]) -> Rejection | None:
         for peer, terms in sorted(recomputed.items()):
-            if not _is_sum_of(self.contributions[peer], terms, self.mine):
+            if not _is_sum_of(self.contributions[peer], terms, self.mine, self.tolerance):
                 return Rejection(peer)
         if recomputed.keys() == self.contributions.keys():
             terms = [self.own, *(term for each in recomputed.values() for term in each)]
             for part, peer in enumerate(self.asked.group):
-                if part != self.mine and not _is_sum_of(self.sums[part], terms, part):
+                if part != self.mine and not _is_sum_of(
+                    self.sums[part], terms, part, self.tolerance
+                ):
                     return Rejection(peer, of_sum=True)
         return None
 
 
-def _is_sum_of(sketch: Tensor, terms: Sequence[Tensor], part: int) -> bool:
+def _tolerance(run: RunSpec) -> float:
+    """The errors of rounding and of each boundary's code are independent."""
+    boundaries = pipeline_of(run).stages - 1
+    return math.hypot(_TOLERANCE, _AMPLIFICATION * coding_error(run) * math.sqrt(boundaries))
+
+
+def _is_sum_of(sketch: Tensor, terms: Sequence[Tensor], part: int, tolerance: float) -> bool:
     stacked = torch.stack(list(terms))
     total = stacked[:, part].sum(dim=0)
     # Terms may cancel, but their rounding errors do not.
     scale = max(total.norm(), stacked[:, part].norm(), _PART_SHARE_MIN * stacked.norm())
-    return bool((sketch - total).norm() <= _TOLERANCE * scale)
+    return bool((sketch - total).norm() <= tolerance * scale)
 
 
-def _all_agree(sketches: Sequence[Tensor]) -> bool:
+def _all_agree(sketches: Sequence[Tensor], tolerance: float) -> bool:
     first = sketches[0]
-    return all((other - first).norm() <= _TOLERANCE / 2 * first.norm() for other in sketches)
+    return all((other - first).norm() <= tolerance * first.norm() for other in sketches)
 
 
 class GradientCheck:
@@ -136,7 +150,8 @@ class GradientCheck:
         def measure() -> tuple[_Sketches, list[Observed], float]:
             own = sketcher.of_parts(gradient, parts)
             sums = microbatches * sketcher.of_parts(reduced.mean, parts)
-            sketches = _Sketches(asked, asked.group.index(self.me), own, sums, received)
+            mine = asked.group.index(self.me)
+            sketches = _Sketches(asked, mine, own, sums, received, _tolerance(hosted.run))
             return sketches, sketches.observed(microbatches), float(own.norm())
 
         sketches, observed, own_norm = await self._compute.run_own(measure)
@@ -220,6 +235,8 @@ class GradientCheck:
         rejection = await self._compute.run_own(sketches.mismatch, recomputed)
         # A faulty replica of another stage gives an honest one wrong inputs.
         control = await replay.sketches([(ids[0], route) for route in range(replay.routes)])
-        if control is None or not await self._compute.run_own(_all_agree, control):
+        if control is None or not await self._compute.run_own(
+            _all_agree, control, sketches.tolerance / 2
+        ):
             return Rejection()
         return rejection

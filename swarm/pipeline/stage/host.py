@@ -47,7 +47,7 @@ from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.server import StageServer
 from murmura.swarm.pipeline.stage.tally_host import TallyHost, bit_of
 from murmura.swarm.pipeline.stage.throughput import PassTimes
-from murmura.swarm.pipeline.transfer.boundary import Boundary
+from murmura.swarm.pipeline.transfer.boundary import Boundary, Outgoing
 from murmura.swarm.pipeline.transfer.direct import DirectTransfer, Gathered, Needed
 from murmura.swarm.pipeline.transfer.progress import WorkInProgress
 from murmura.swarm.pipeline.transfer.shapes import as_sent, input_spec, output_spec, target_spec
@@ -101,9 +101,9 @@ class StageHost(TallyHost):
         self.committed_step = 0
         """The step of the state, once the queued steps are applied."""
         self.counters = counters
-        self._server = StageServer(stage, compute)
         self._codec = codec
         self._boundary = Boundary(run, codec)
+        self._server = StageServer(stage, compute, self._boundary.off_device)
         self._direct_transfer = direct_transfer
         self._changed = changed
         self._refuses_work = refuses_work
@@ -270,7 +270,7 @@ class StageHost(TallyHost):
         handed: DirectCall | None,
         reply: WorkReply,
         made: Made,
-        tensor: Tensor | None,
+        tensor: Outgoing | None,
     ) -> Answer:
         """Reply with the result, or cache it for the adjacent stage."""
         if tensor is None:
@@ -382,7 +382,7 @@ class StageHost(TallyHost):
 
     async def _pass_forward(
         self, peer: PeerID, call: WorkCall, inputs: tuple[Tensor, ...]
-    ) -> tuple[WorkReply, Tensor | None]:
+    ) -> tuple[WorkReply, Outgoing | None]:
         version = call.step - 1
         try:
             if call.kind == "evaluate":
@@ -398,7 +398,7 @@ class StageHost(TallyHost):
 
     async def _pass_backward(
         self, peer: PeerID, call: WorkCall, inputs: tuple[Tensor, ...]
-    ) -> tuple[WorkReply, Tensor | None]:
+    ) -> tuple[WorkReply, Outgoing | None]:
         tally = self._ledger().tally
         attempt = Attempt(call.generation, call.attempt)
         if call.count and self._discarding:
@@ -417,7 +417,7 @@ class StageHost(TallyHost):
 
         version = call.step - 1
         loss: float | None = None
-        grad_x: Tensor | None
+        grad_x: Outgoing | None
         try:
             if call.kind == "loss":
                 result = await self._server.loss(

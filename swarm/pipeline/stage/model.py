@@ -2,6 +2,7 @@
 
 Rules:
   - The backward pass recomputes the forward pass unless it is cached (`kept`), so any replica can serve any call.
+  - Inputs may be on any device. Results stay on the stage's, where they are encoded.
   - Steps count from 0. `version` is the number of optimizer steps applied, and so the current step.
   - Gradients accumulate per microbatch. `swarm.hosting.module` implements accumulation and snapshots.
 
@@ -129,7 +130,7 @@ class HostedStage(HostedModule):
             with torch.no_grad():
                 y = self._activations(x.to(self.device))
         require_finite(y)
-        return y.to("cpu")
+        return y
 
     def backward(
         self, x: Tensor, grad_y: Tensor, *, count: bool, key: Hashable | None = None
@@ -239,7 +240,7 @@ class HostedStage(HostedModule):
         microbatches = self._microbatches(x)
         inputs = [] if self.is_first else [x]
         passed_on = self.differentiate(y, grad_y, inputs, count=microbatches if count else 0)
-        return passed_on[0].to("cpu") if passed_on else None
+        return passed_on[0] if passed_on else None
 
     def _changed(self) -> None:
         super()._changed()

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import outcome
 import torch
@@ -26,10 +26,22 @@ from murmura.swarm.hosting.errors import (
 )
 from murmura.swarm.pipeline.stage.model import HostedStage, LossResult
 from murmura.swarm.pipeline.stage.throughput import Pass, PassTimes
+from murmura.swarm.pipeline.transfer.boundary import Outgoing, coding_error
 from murmura.swarm.pipeline.transfer.shapes import microbatches_of
 
 Whole = TypeVar("Whole")
 Result = TypeVar("Result")
+
+_QUICK_S: Final = 0.1
+"""A longer pass fills the device alone. Batching it would only keep the link and the next stage waiting."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServedLoss:
+    """One call's part of a `LossResult`, on the host."""
+
+    losses: tuple[float, ...]
+    grad_x: Outgoing | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,20 +57,31 @@ class StageServer:
 
     Every method can raise BusyError and ClosedError. Calls can also raise StepPassedError, StepAheadError and NonFiniteError.
     After any of these, nothing was counted. The caller must validate inputs (`shapes`, `tensor_untrusted`).
+
+    Args:
+      off_device: Moves each result to the host, on the compute thread.
     """
 
-    def __init__(self, stage: HostedStage, compute: ComputeThread) -> None:
+    def __init__(
+        self,
+        stage: HostedStage,
+        compute: ComputeThread,
+        off_device: Callable[[Tensor], Outgoing] = Tensor.cpu,
+    ) -> None:
         self.stage = stage
         self.pace = PassTimes()
         self._compute = compute
-        self._joins = True
-        """Whether calls are batched. It is cleared when a batch runs out of memory."""
+        self._off_device = off_device
+        self._joins = not coding_error(stage.run)
+        """Whether calls may be batched. That changes their rounding, which a coarse code would amplify in
+        a retry. It is cleared when a batch runs out of memory."""
+        self._is_quick = True
 
-    async def forward(self, x: Tensor, *, step: int, key: Hashable | None = None) -> Tensor:
+    async def forward(self, x: Tensor, *, step: int, key: Hashable | None = None) -> Outgoing:
         """See HostedStage.forward. Cached calls are not batched, because each needs its own graph."""
         call = self._prepare((x,), step)
         compute = self._timed("forward", functools.partial(self.stage.forward, key=key))
-        return await self._submit(("forward", key), call, compute, _split_rows)
+        return await self._submit(("forward", key), call, compute, self._split_rows)
 
     async def backward(
         self,
@@ -69,7 +92,7 @@ class StageServer:
         count: bool,
         key: Hashable | None = None,
         on_counted: Callable[[], None] | None = None,
-    ) -> Tensor | None:
+    ) -> Outgoing | None:
         """See HostedStage.backward.
 
         Args:
@@ -80,7 +103,7 @@ class StageServer:
         compute = self._timed("backward", backward)
         call = self._prepare((x, grad_y), step)
         return await self._submit(
-            ("backward", count, key), call, compute, _split_optional_rows, on_counted
+            ("backward", count, key), call, compute, self._split_optional_rows, on_counted
         )
 
     async def loss(
@@ -91,11 +114,11 @@ class StageServer:
         step: int,
         count: bool,
         on_counted: Callable[[], None] | None = None,
-    ) -> LossResult:
+    ) -> ServedLoss:
         """See HostedStage.loss; `on_counted` as in `backward`."""
         compute = self._timed("loss", functools.partial(self.stage.loss, count=count))
         call = self._prepare((x, targets), step)
-        return await self._submit(("loss", count), call, compute, _split_losses, on_counted)
+        return await self._submit(("loss", count), call, compute, self._split_losses, on_counted)
 
     async def evaluate(
         self, x: Tensor, targets: Tensor, *, step: int | None = None
@@ -122,8 +145,9 @@ class StageServer:
         x = call.tensors[0]
         key = (self.stage.stage, *kind, call.step, x.dtype, tuple(x.shape[1:]))
         work = functools.partial(self._together, compute, split)
+        joins = self._joins and self._is_quick
         return await self._compute.run_joined(
-            work, call, key=key if self._joins else None, size=call.microbatches, on_value=on_value
+            work, call, key=key if joins else None, size=call.microbatches, on_value=on_value
         )
 
     # --- in the compute thread ---------------------------------------------------------------------------------
@@ -133,7 +157,9 @@ class StageServer:
             since_s = time.perf_counter()
             whole = compute(x, *others)
             microbatches = microbatches_of(self.stage.run, x.size(0))
-            self.pace.took(kind, time.perf_counter() - since_s, microbatches)
+            took_s = time.perf_counter() - since_s
+            self.pace.took(kind, took_s, microbatches)
+            self._is_quick = took_s < _QUICK_S * microbatches
             return whole
 
         return timed
@@ -166,18 +192,23 @@ class StageServer:
             release_cache(self.stage.device)
         return [self._together(compute, split, [call])[0] for call in calls]
 
+    def _split_rows(self, whole: Tensor, calls: Sequence[_Call]) -> Sequence[Outgoing]:
+        parts = torch.split(whole, [call.tensors[0].size(0) for call in calls])
+        return [self._off_device(part) for part in parts]
+
+    def _split_optional_rows(
+        self, whole: Tensor | None, calls: Sequence[_Call]
+    ) -> Sequence[Outgoing | None]:
+        return [None] * len(calls) if whole is None else self._split_rows(whole, calls)
+
+    def _split_losses(self, whole: LossResult, calls: Sequence[_Call]) -> Sequence[ServedLoss]:
+        losses = _split_values(whole.losses, calls)
+        return list(map(ServedLoss, losses, self._split_optional_rows(whole.grad_x, calls)))
+
     def _check_step(self, step: int | None) -> None:
         here = self.stage.version
         if step is not None and step != here:
             raise (StepPassedError if step < here else StepAheadError)(asked=step, here=here)
-
-
-def _split_rows(whole: Tensor, calls: Sequence[_Call]) -> Sequence[Tensor]:
-    return torch.split(whole, [call.tensors[0].size(0) for call in calls])
-
-
-def _split_optional_rows(whole: Tensor | None, calls: Sequence[_Call]) -> Sequence[Tensor | None]:
-    return [None] * len(calls) if whole is None else _split_rows(whole, calls)
 
 
 def _split_values(whole: Sequence[float], calls: Sequence[_Call]) -> Sequence[tuple[float, ...]]:
@@ -185,10 +216,3 @@ def _split_values(whole: Sequence[float], calls: Sequence[_Call]) -> Sequence[tu
     return [
         tuple(whole[end - call.microbatches : end]) for call, end in zip(calls, ends, strict=True)
     ]
-
-
-def _split_losses(whole: LossResult, calls: Sequence[_Call]) -> Sequence[LossResult]:
-    pairs = zip(
-        _split_values(whole.losses, calls), _split_optional_rows(whole.grad_x, calls), strict=True
-    )
-    return [LossResult(losses, grad_x) for losses, grad_x in pairs]

@@ -32,7 +32,7 @@ from murmura.protocols.pipeline.calls import (
     WorkReply,
 )
 from murmura.protocols.pipeline.grants import Grant
-from murmura.protocols.pipeline.progress import ProgressQuery, transfer_s, work_s_max
+from murmura.protocols.pipeline.progress import RATE_MIN, ProgressQuery, transfer_s, work_s_max
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.tally import Attempt, Settled
 from murmura.protocols.pipeline.trainer_events import (
@@ -259,7 +259,10 @@ class TrainerShell:
         if peer == self._me:
             return await self._call(peer, message, tensors, deadline_s)
         work = message.work if isinstance(message, DirectCall) else message
-        stall_s = deadline_s + _TRANSFERS * self._transfer_s(deadline_s)
+        # Buffers take an upload at once, so its progress cannot be seen until the stage has all of it.
+        upload_s = sum(tensor.data.nbytes for tensor in tensors) / RATE_MIN
+        upload_s = min(upload_s, self.run.deadlines.ceiling_s)
+        stall_s = deadline_s + max(upload_s, _TRANSFERS * self._transfer_s(deadline_s))
         call = partial(self._call, peer, message, tensors, stall_s + work_s_max(self.run))
         query = ProgressQuery(step=work.step, microbatch=work.microbatch)
         async with self._streams.setdefault(peer, trio.CapacityLimiter(_STREAMS_MAX)):

@@ -1,10 +1,11 @@
-"""Encodes and decodes the activations and gradients between stages. `shapes` defines the wire format."""
+"""Encodes and decodes the activations and gradients between stages. `shapes.as_sent` gives the wire format."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import Final
+from contextlib import suppress
+from typing import Final, TypeAlias
 
 import torch
 from torch import Tensor
@@ -19,10 +20,23 @@ from murmura.swarm.calls import WireTensor
 from murmura.swarm.data.sequences import IGNORED
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.transfer import four_bits
+from murmura.swarm.pipeline.transfer.direct import EncodedTensor
 from murmura.swarm.pipeline.transfer.shapes import as_sent
 from murmura.swarm.tensors.wire import check_finite_untrusted, from_wire, tensor_untrusted, to_wire
 
 _CODECS: Final[dict[str, Codec]] = {"bfloat16": CODECS["bfloat16"], "int8": Int8(BLOCK)}
+
+Outgoing: TypeAlias = Tensor | EncodedTensor
+"""A stage's result on the host, which may be encoded already."""
+
+
+def coding_error(run: RunSpec) -> float:
+    """Return how far the code alone can set two nearly equal tensors apart, relative to their norm.
+
+    Honest machines round slightly differently, which can change every code. Finer codes than int4 stay
+    within the rounding of bfloat16.
+    """
+    return math.sqrt(2) * four_bits.ERROR if pipeline_of(run).activations == "int4" else 0.0
 
 
 class Boundary:
@@ -33,13 +47,26 @@ class Boundary:
         self._thread = thread
         self._kind = pipeline_of(run).activations
 
-    async def pack(self, tensor: Tensor) -> tuple[WireTensor, ...]:
+    def off_device(self, tensor: Tensor) -> Outgoing:
+        """Move a result to the host, on the compute thread.
+
+        A GPU encodes it first, which is faster there and leaves less to copy. A CPU leaves that to
+        `pack`, so that it overlaps with the next computation.
+        """
+        if not tensor.is_cpu and self._kind != "exact":
+            with suppress(torch.OutOfMemoryError):
+                return self._encode(tensor)
+        return tensor.cpu()
+
+    async def pack(self, tensor: Outgoing) -> EncodedTensor:
         """Encode activations or their gradient for the wire. Raises ClosedError."""
+        if not isinstance(tensor, Tensor):
+            return tensor
         if self._kind == "exact":
             return (to_wire(tensor),)
         return await self._thread.run_own(self._encode, tensor)
 
-    def _encode(self, tensor: Tensor) -> tuple[WireTensor, ...]:
+    def _encode(self, tensor: Tensor) -> EncodedTensor:
         if self._kind == "int4":
             return tuple(map(to_wire, four_bits.encode(tensor.float())))
         return _CODECS[self._kind].encode(tensor.reshape(-1).float())

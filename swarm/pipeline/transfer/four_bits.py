@@ -25,8 +25,10 @@ from torch.nn.functional import pad
 
 from murmura.protocols.pipeline.boundary import BLOCK
 
+ERROR: Final = 0.1
+"""The typical error, relative to the norm of the values."""
 _POSITIVE_LEVELS: Final = (0.1284, 0.3881, 0.6568, 0.9424, 1.2562, 1.618, 2.069, 2.7326)
-"""The Lloyd-Max quantizer of a unit Gaussian. Its error is 0.097 of the signal's norm."""
+"""The Lloyd-Max quantizer of a unit Gaussian."""
 _SIGNS: Final = 0x9E3779B97F4A7C15
 """Arbitrary sign flips before the rotation, which would otherwise turn a constant into an outlier."""
 _CELLS_PER_UNIT: Final = 40
@@ -55,7 +57,7 @@ def encode(values: Tensor) -> tuple[Tensor, Tensor]:
 
 
 def decode(codes: Tensor, statistics: Tensor, width: int) -> Tensor:
-    """Return (B, T, C) float32 for any codes. The result is finite only if the statistics are sane."""
+    """Return (B, T, C) float32 for any codes. The result is finite only if the statistics are in range."""
     tokens = codes.size(1)
     parts = torch.split(statistics.float(), [width, width, width, tokens, tokens], dim=1)
     first, mean, deviation, size, gain = parts
@@ -73,7 +75,7 @@ def _quantize(standardized: Tensor) -> tuple[Tensor, Tensor]:
     scale = _CELLS_PER_UNIT * (energy / rotated.size(2)).clamp(min=_TINY).rsqrt()
     cells = (rotated * scale[..., None]).add_(128).nan_to_num_().clamp_(0, 255).int()
     nibbles = tables.codes.index_select(0, cells.flatten()).view_as(cells)
-    codes = nibbles[..., 0::2] | nibbles[..., 1::2] << 4
+    codes = nibbles[..., 0::2].add(nibbles[..., 1::2], alpha=16)
     return codes, energy / _levels(codes).mul_(rotated).sum(dim=2).clamp(min=_TINY)
 
 

@@ -37,7 +37,9 @@ def only_the_bound(monkeypatch):
     monkeypatch.setattr(screening.Screening, "_is_unusual", lambda *_: False)
 
 
-def train(fault, *, stages=(0, 1, 1), faulty=-1, trainers=None, run=None, exact=True):
+def train(
+    fault, *, stages=(0, 1, 1), faulty=-1, trainers=None, run=None, exact=True, spot_share=0.0
+):
     """Train with a node for each of `stages`; the first leads. Return the swarm and who was evicted."""
     run = run or small_run(stages=max(stages) + 1, replicas=1, steps=5, microbatches=12)
 
@@ -49,7 +51,7 @@ def train(fault, *, stages=(0, 1, 1), faulty=-1, trainers=None, run=None, exact=
             assert tuple(node.peer.state.stage for node in nodes) == stages
             fault(nodes[faulty].peer)
             for node in nodes[:trainers]:
-                node.peer.spot_checker.share = 0.0
+                node.peer.spot_checker.share = spot_share
                 node.peer.train_on(tiny_dataset(run))
             await swarm.finished()
             if exact:
@@ -155,6 +157,35 @@ def test_a_repeated_step_does_not_reuse_a_corrupt_activation_gradient():
         stage.loss = loss
 
     assert not train(fault, stages=(0, 1, 0), faulty=1)[1]
+
+
+def other_rounding(peer):
+    """Results differ by as much as those of a machine that computes in bfloat16."""
+    stage, true = peer.host.stage, peer.host.stage._activations
+    stage._activations = lambda x: (y := true(x)) * (1 + 0.07 * (1000 * y.detach()).sin())
+
+
+@slow
+@pytest.mark.parametrize(
+    ("fault", "expected"),
+    [
+        (other_rounding, []),
+        (false_gradient(torch.neg), [3]),
+        (false_gradient(torch.zeros_like), [3]),
+    ],
+    ids=["honest", "flipped", "idle"],
+)
+def test_at_four_bits_only_false_results_are_rejected(monkeypatch, caplog, fault, expected):
+    monkeypatch.setattr(screening, "_TIME_SHARE", 100.0)
+    run = small_run(stages=3, replicas=1, steps=5, microbatches=12)
+    table = dataclasses.replace(run.table, activations="int4")
+    run = dataclasses.replace(run, table=table, model=dataclasses.replace(run.model, width=64))
+    swarm, evicted = train(fault, stages=(0, 1, 2, 0), run=run, exact=False, spot_share=1.0)
+    check = swarm.nodes[0].peer.check
+    assert evicted == expected
+    assert check.recomputed
+    assert bool(check.rejected) == bool(expected)
+    assert "wrong result" not in caplog.text
 
 
 def test_one_huge_norm_neither_erases_the_other_stage_nor_escapes_clipping(monkeypatch):

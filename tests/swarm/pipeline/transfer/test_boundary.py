@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import random
 from collections.abc import Callable, Sequence
 
 import pytest
@@ -13,11 +14,12 @@ from murmura.protocols.frames import TensorSpec
 from murmura.protocols.run import RunSpec
 from murmura.swarm.calls import WireTensor
 from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.pipeline.reference import parameter_difference
 from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.pipeline.transfer.shapes import as_sent, input_spec, output_spec
 from murmura.swarm.tensors.wire import to_wire
 from tests import virtual_time
-from tests.swarm.pipeline.small_swarm import open_swarm, small_run
+from tests.swarm.pipeline.small_swarm import call_of, open_swarm, small_run
 
 pytestmark = pytest.mark.trio
 
@@ -35,7 +37,8 @@ async def packed(
 
 
 @pytest.mark.parametrize(
-    ("activations", "error"), [("exact", 0.0), ("bfloat16", 2**-8), ("int8", 1 / 250)]
+    ("activations", "error"),
+    [("exact", 0.0), ("bfloat16", 2**-8), ("int8", 1 / 250), ("int4", 0.2)],
 )
 @pytest.mark.parametrize("dtype", ["float32", "float64"])
 def test_they_arrive_nearly_as_they_left(activations: str, error: float, dtype: str) -> None:
@@ -95,3 +98,37 @@ def test_a_swarm_trains_with_fewer_bits(activations: str, direct: bool) -> None:
             swarm.check_equals_reference(within=1e-2)
 
     virtual_time.run(main)
+
+
+def test_random_four_bit_tensors_are_finite_or_refused() -> None:
+    run, rng, refused = run_with("int4"), random.Random(0), 0
+    spec, boundary = output_spec(run, 0, 1), Boundary(run, ComputeThread("codec"))
+    for byte_max in [64, 256] * 20:
+        sent = [
+            WireTensor(part, memoryview(bytearray(rng.choices(range(byte_max), k=part.byte_count))))
+            for part in as_sent(run, spec)
+        ]
+        try:
+            assert boundary.unpack_untrusted(sent, spec, "input").isfinite().all()
+        except RemoteProtocolError:
+            refused += 1
+    assert 0 < refused < 40
+
+
+def test_retries_after_a_crash_give_the_same_model_at_four_bits() -> None:
+    run = run_with("int4", steps=3)
+    run = dataclasses.replace(run, table=dataclasses.replace(run.table, direct=True))
+
+    async def train(crashes: bool) -> dict[str, torch.Tensor]:
+        async with open_swarm(run) as swarm:
+            nodes = [await swarm.node(stage=stage) for stage in (0, 1, 1, 0)]
+            if crashes:
+                nodes[3].at(call_of("stage", op="fetch", step_from=2), nodes[3].crash)
+            await swarm.finished()
+            swarm.check_counts()
+            assert len(swarm.nodes) == 4 - crashes
+            return swarm.parameters()
+
+    assert (
+        parameter_difference(virtual_time.run(train, True), virtual_time.run(train, False)) < 1e-6
+    )

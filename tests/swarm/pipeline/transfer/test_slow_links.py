@@ -1,0 +1,115 @@
+"""On links where one tensor takes longer than every deadline, each is still sent only once."""
+
+from __future__ import annotations
+
+import dataclasses
+
+import pytest
+import trio
+import trio.testing
+
+from murmura.protocols.run import DeadlineSpec
+from murmura.swarm.calls.channel import Channel
+from murmura.swarm.pipeline.transfer.lanes import Lanes
+from murmura.swarm.pipeline.transfer.shapes import sent_bytes_max
+from tests import virtual_time
+from tests.swarm.pipeline.small_swarm import open_swarm, small_run
+from tests.swarm.tiny import tiny_dataset
+
+STEPS, MICROBATCHES = 3, 4
+
+
+def wide_run(*, direct, microbatches=MICROBATCHES, sequences=32):
+    run = small_run(replicas=1, steps=STEPS, microbatches=microbatches)
+    training = dataclasses.replace(
+        run.training, batch=sequences * microbatches, evaluate_every=0, evaluation_samples=sequences
+    )
+    return dataclasses.replace(
+        run,
+        table=dataclasses.replace(run.table, direct=direct),
+        training=training,
+        deadlines=DeadlineSpec(floor_s=1.0, ceiling_s=30.0),
+    )
+
+
+@pytest.fixture
+def tensors_sent(monkeypatch):
+    """The activations and gradients that any node starts to send."""
+    sent, send = [], Channel.send
+
+    async def counting(channel, kind, message, tensors=(), **options):
+        sent.extend(tensor for tensor in tensors if len(tensor.spec.shape) == 3)
+        await send(channel, kind, message, tensors, **options)
+
+    monkeypatch.setattr(Channel, "send", counting)
+    monkeypatch.setattr(
+        "murmura.protocols.pipeline.screening.Screening.to_recompute", lambda *_, **__: []
+    )
+    return sent
+
+
+async def start(swarm, stages):
+    for stage in stages:
+        await (await swarm.node(stage=stage, train=False)).serving.wait()
+    trainer = await swarm.node(observer=True, train=False)
+    trainer.peer.train_on(tiny_dataset(swarm.run))
+
+
+@pytest.mark.parametrize(
+    ("direct", "stages", "transfers"),
+    [(True, (0, 1), 2), (True, (0, 1, 1, 2), 4), (False, (0, 0, 1), 4)],
+    ids=["pushed", "fetched", "through the trainer"],
+)
+def test_links_that_slow_down_repeat_no_transfer(tensors_sent, direct, stages, transfers):
+    run = wide_run(direct=direct)
+    run = dataclasses.replace(run, table=dataclasses.replace(run.table, stages=max(stages) + 1))
+
+    async def main():
+        async with open_swarm(run) as swarm:
+            await start(swarm, stages)
+            await swarm.until_step(STEPS - 1)
+            for node in swarm.nodes:
+                for other in swarm.others(node):
+                    swarm.network.link(node.peer_id, other).bytes_per_s = sent_bytes_max(run) / 3
+            await swarm.finished()
+            swarm.check_counts()
+
+    virtual_time.run(main)
+    assert len(tensors_sent) == transfers * STEPS * MICROBATCHES
+
+
+def test_a_long_step_stays_direct_with_a_small_cache(tensors_sent, monkeypatch):
+    monkeypatch.setattr("murmura.protocols.pipeline.trainer.Trainer._in_flight_max", lambda _: 2)
+    run = wide_run(direct=True, microbatches=8, sequences=1)
+
+    async def main():
+        async with open_swarm(run) as swarm:
+            swarm.spare_bytes = 4 * 5 * sent_bytes_max(run)
+            await start(swarm, (0, 1))
+            await swarm.finished()
+            swarm.check_equals_reference()
+
+    virtual_time.run(main)
+    assert len(tensors_sent) == 2 * STEPS * 8
+
+
+def test_large_tensors_take_turns_and_end_with_their_peer():
+    lanes, ended = Lanes(10 << 20), []
+
+    async def transfer(peer):
+        with trio.CancelScope() as scope:
+            async with lanes.turn(peer, scope):
+                await trio.sleep(10)
+        ended.append((peer, trio.current_time()))
+
+    async def main():
+        async with trio.open_nursery() as nursery:
+            for peer in "aaabbb":
+                nursery.start_soon(transfer, peer)
+            await trio.sleep(4)
+            lanes.abandon(lambda peer: peer == "b")
+        await trio.sleep(100)
+        assert lanes.busy_seconds == 20
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert ended == [("b", 4)] * 3 + [("a", 10)] * 2 + [("a", 20)]
