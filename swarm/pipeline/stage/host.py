@@ -131,8 +131,9 @@ class StageHost(TallyHost):
 
     def open_step(self, step: int) -> None:
         """Accept calls for `step`, now that the parameters of `step` - 1 are in place."""
+        follows = 0 < self._open_step == step - 1  # otherwise the cache may be of another stage
+        self._direct_transfer.clear(except_step=step if follows else None)
         self._open_step = step
-        self._direct_transfer.clear()
         self.diverged = ""
         self.trainers.clear()
         self._step_opened.set()

@@ -166,13 +166,13 @@ class DirectTransfer:
         self.used_bytes += size
         return True
 
-    def clear(self) -> None:
-        """Empty the cache at the end of a step."""
-        self._cache.clear()
-        self._spent.clear()
-        self._pushes.clear()
-        self._origins.clear()
-        self.used_bytes = 0
+    def clear(self, *, except_step: int | None = None) -> None:
+        """Empty the cache at the end of a step. Faster stages may already have pushed for the next."""
+        for place in {*self._cache, *self._pushes, *self._origins}:
+            if place[1] != except_step:
+                self._drop(place)
+                self._pushes.pop(place, None)
+                self._origins.pop(place, None)
 
     def push(self, trainer: PeerID, call: DirectCall, made: Made, encoded: EncodedTensor) -> bool:
         """Start sending a cached result to the member that the call names, and return whether it was started."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 
 import pytest
+import torch
 import trio
 import trio.testing
 
@@ -12,8 +13,10 @@ from murmura.protocols.run import DeadlineSpec
 from murmura.swarm.calls.channel import Channel
 from murmura.swarm.pipeline.transfer.lanes import Lanes
 from murmura.swarm.pipeline.transfer.shapes import sent_bytes_max
+from murmura.swarm.tensors.wire import to_wire
 from tests import virtual_time
 from tests.swarm.pipeline.small_swarm import open_swarm, small_run
+from tests.swarm.pipeline.transfer.test_progress import CALL
 from tests.swarm.tiny import tiny_dataset
 
 STEPS, MICROBATCHES = 3, 4
@@ -55,6 +58,7 @@ async def start(swarm, stages):
     trainer.peer.train_on(tiny_dataset(swarm.run))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("direct", "stages", "transfers"),
     [(True, (0, 1), 2), (True, (0, 1, 1, 2), 4), (False, (0, 0, 1), 4)],
@@ -79,18 +83,33 @@ def test_links_that_slow_down_repeat_no_transfer(tensors_sent, direct, stages, t
 
 
 def test_a_long_step_stays_direct_with_a_small_cache(tensors_sent, monkeypatch):
-    monkeypatch.setattr("murmura.protocols.pipeline.trainer.Trainer._in_flight_max", lambda _: 2)
-    run = wide_run(direct=True, microbatches=8, sequences=1)
+    monkeypatch.setattr("murmura.protocols.pipeline.trainer.Trainer._in_flight_max", lambda _: 1)
+    run = wide_run(direct=True, microbatches=12, sequences=1)
 
     async def main():
         async with open_swarm(run) as swarm:
-            swarm.spare_bytes = 4 * 5 * sent_bytes_max(run)
+            swarm.spare_bytes = 4 * 9 * sent_bytes_max(run)
             await start(swarm, (0, 1))
             await swarm.finished()
             swarm.check_equals_reference()
 
     virtual_time.run(main)
-    assert len(tensors_sent) == 2 * STEPS * 8
+    assert len(tensors_sent) == 2 * STEPS * 12
+
+
+def test_a_push_outlasts_the_receivers_optimizer_step():
+    async def main():
+        async with open_swarm(wide_run(direct=True)) as swarm:
+            node = await swarm.node(train=False)
+            await node.serving.wait()
+            transfer = node.peer.direct_transfer
+            for step in (1, 2):
+                work = dataclasses.replace(CALL, step=step)
+                transfer.keep(node.peer_id, work, "pushed", (to_wire(torch.zeros(step)),))
+            node.peer.host.open_step(2)
+            assert transfer.used_bytes == 8
+
+    virtual_time.run(main)
 
 
 def test_large_tensors_take_turns_and_end_with_their_peer():
