@@ -88,14 +88,7 @@ class Scenario:
         case = self._case
         hub = self._stack.enter_context(local_hub.serving(case.corpus, case.hashes))
         self._hubs[name] = hub
-        home = str(self._folder / "hub")  # it has no token to send
-        local = {
-            "HF_ENDPOINT": hub.endpoint,
-            "HF_HOME": home,
-            "HF_HUB_OFFLINE": "0",
-            "HF_TOKEN": "",
-        }
-        return {**os.environ, **local}
+        return {**os.environ, **hub.environ(self._folder / "hub")}
 
     def _start(self, name: str, *flags: str, state: str = "") -> LocalNode:
         environ = self._environ(name) | {

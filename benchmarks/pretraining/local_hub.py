@@ -1,9 +1,8 @@
-"""A stand-in for the Hugging Face Hub on loopback, which serves one directory as a dataset."""
+"""A stand-in for the Hugging Face Hub on loopback, which serves one directory as a dataset or a model."""
 
 from __future__ import annotations
 
 import json
-import shutil
 import threading
 import time
 from collections.abc import Iterator, Mapping
@@ -17,6 +16,8 @@ from urllib.parse import unquote, urlsplit
 from murmura.swarm.data.shards.directory import sha256_of
 
 NAME: Final = "local/corpus"
+MODEL: Final = "local/model"
+_BLOCK_BYTES: Final = 1 << 20
 COMMIT: Final = "c0ffee" * 6 + "0123"
 
 
@@ -33,6 +34,21 @@ class LocalHub:
     endpoint: str
     """For `HF_ENDPOINT`."""
     downloads: list[Download] = field(default_factory=list)
+    is_down: bool = False
+    is_gated: bool = False
+    """Files need a token."""
+    bytes_left: int = 1 << 62
+    """After sending this much of its files, it breaks every download."""
+
+    def environ(self, home: Path) -> dict[str, str]:
+        """Return the variables with which a process uses this Hub, with no token and an empty cache."""
+        return {
+            "HF_ENDPOINT": self.endpoint,
+            "HF_HOME": str(home),
+            "HF_HUB_CACHE": str(home / "hub"),
+            "HF_HUB_OFFLINE": "0",
+            "HF_TOKEN": "",
+        }
 
 
 def published_hashes(folder: Path) -> dict[str, str]:
@@ -41,46 +57,58 @@ def published_hashes(folder: Path) -> dict[str, str]:
 
 
 @contextmanager
-def serving(folder: Path, hashes: Mapping[str, str]) -> Iterator[LocalHub]:
+def serving(folder: Path, hashes: Mapping[str, str], kind: str = "dataset") -> Iterator[LocalHub]:
     """Serve the files in `hashes`. One with an empty hash is listed like a small file, without it."""
     tree = []
     for name, sha256 in hashes.items():
         size = (folder / name).stat().st_size
         lfs = {"oid": sha256, "size": size, "pointerSize": 134} if sha256 else None
         tree.append({"type": "file", "path": name, "size": size, "oid": "0" * 40, "lfs": lfs})
+    repository = NAME if kind == "dataset" else MODEL
+    files = f"/datasets/{NAME}" if kind == "dataset" else f"/{MODEL}"
     answers: dict[str, object] = {
-        f"/api/datasets/{NAME}{suffix}": {"id": NAME, "sha": COMMIT}
+        f"/api/{kind}s/{repository}{suffix}": {"id": repository, "sha": COMMIT}
         for suffix in ("", "/revision/main", f"/revision/{COMMIT}")
     }
-    answers[f"/api/datasets/{NAME}/tree/{COMMIT}"] = tree
+    answers[f"/api/{kind}s/{repository}/tree/{COMMIT}"] = tree
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             path = unquote(urlsplit(self.path).path)
-            name = path.removeprefix(f"/datasets/{NAME}/resolve/{COMMIT}/")
+            name = path.removeprefix(f"{files}/resolve/{COMMIT}/")
             with suppress(ConnectionError):
-                if path in answers:
+                if hub.is_down:
+                    self._start(503, 0)
+                elif path in answers:
                     body = json.dumps(answers[path]).encode()
                     self._start(200, len(body))
                     self.wfile.write(body)
+                elif hub.is_gated and "Authorization" not in self.headers:
+                    self._start(401, 0, "GatedRepo")
                 elif name in hashes and (folder / name).exists():
                     self._send_file(name)
                 else:
                     self._start(404, 0)
 
         def _send_file(self, name: str) -> None:
-            start = int(self.headers.get("Range", "0").removeprefix("bytes=").rstrip("-"))
-            size = (folder / name).stat().st_size - start
+            first, _, last = self.headers.get("Range", "0-").removeprefix("bytes=").partition("-")
+            whole = range((folder / name).stat().st_size)
+            span = whole[int(first) : int(last) + 1 if last else None]
+            sent = span[: hub.bytes_left]
+            hub.bytes_left -= len(sent)
             has_token = "Authorization" in self.headers
-            hub.downloads.append(Download(name, size, time.monotonic(), has_token))
-            self._start(206 if start else 200, size)
+            hub.downloads.append(Download(name, len(sent), time.monotonic(), has_token))
+            self._start(200 if span == whole else 206, len(span))
             with (folder / name).open("rb") as file:
-                file.seek(start)
-                shutil.copyfileobj(file, self.wfile)
+                file.seek(sent.start)
+                for start in sent[::_BLOCK_BYTES]:
+                    self.wfile.write(file.read(min(_BLOCK_BYTES, sent.stop - start)))
 
-        def _start(self, status: int, size: int) -> None:
+        def _start(self, status: int, size: int, error: str = "") -> None:
             self.send_response(status)
             self.send_header("Content-Length", str(size))
+            if error:
+                self.send_header("X-Error-Code", error)
             self.end_headers()
 
         def log_message(self, format: str, *args: Any) -> None:

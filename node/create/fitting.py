@@ -17,7 +17,6 @@ from murmura.node.host.config import load
 from murmura.node.run.forecast import Machine, describe_need, forecasts, least_need, usable_machine
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.traits import Feature, modes_with
-from murmura.swarm.files.weights import weights_digest
 from murmura.swarm.models.cut import Cut, even_layers, layers_for_memory, layers_for_speed
 from murmura.swarm.pipeline.planning.forecast import forecast_of
 
@@ -53,10 +52,7 @@ def fitted_draft(
         bitsandbytes()  # raises if it is not installed
     if not (setup.stages and found.has_weights):
         return draft_of(setup)
-    digest = Commented(
-        weights_digest(model.path, model.spec.files), "lets a node download only its stage"
-    )
-    return draft_of(setup).with_keys(choices.run_mode, {"weights_sha256": digest})
+    return model.with_source(draft_of(setup), setup.layers, say)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

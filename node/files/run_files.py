@@ -1,4 +1,4 @@
-"""Fetches a run's missing model and text files from members, and serves them to others."""
+"""Fetches a run's missing model and text files from members or the Hub, and serves them to others."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 
 import trio
 
+from murmura.node.files.hub import hub_source, store_small_files
 from murmura.node.files.run_end import RunEnd
 from murmura.node.files.shards import ShardSupply
 from murmura.node.files.sharing import share_files
@@ -30,7 +31,9 @@ from murmura.protocols.run.files import (
 )
 from murmura.protocols.run.model import ModelDirectory
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.files.chunk_sources import MemberSource
 from murmura.swarm.files.fetching import FileFetcher
+from murmura.swarm.files.published_model import PublishedModel
 from murmura.swarm.files.sparse_model import SparseModel
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.model_files.folder import (
@@ -55,6 +58,11 @@ _WHAT_HELPS: Final = {
     "text": "pass a local copy with --data PATH",
 }
 _PUBLIC_TEXT: Final = "; members of a public run serve it only with --share-text"
+_TOKEN: Final = " (this node sends a token only with --use-hub-token)"
+_ONLY_STAGES: Final = (
+    "members keep only the layers that they have hosted, so start one that has these, or pass a"
+    " copy of the whole model with --model DIR on any member"
+)
 
 _Fetch: TypeAlias = Callable[[Sequence[PeerID]], Awaitable[object]]
 """Downloads something from these donors."""
@@ -88,8 +96,10 @@ class RunFiles:
         self._is_restoring = False
         """Training continues meanwhile, so nothing is reported as missing."""
         info = info_of(run.mode)
-        self._weights_sha256 = info.weights_sha256(run) if info.stages(run) > 1 else ""
-        self._sparse: SparseModel | None = None
+        self._weights_sha256 = info.weights_sha256(run)
+        self._is_split = info.stages(run) > 1
+        self._hub = hub_source(run.model, transfers.config)
+        self._sparse: SparseModel | PublishedModel | None = None
         needs_shards = run.data.is_streamed and transfers.config.train
         self.shards = ShardSupply(transfers, run, self.end) if needs_shards else None
 
@@ -130,13 +140,11 @@ class RunFiles:
         if model and Path(model.folder) == ours:
             if not ours.is_dir():
                 await self._fetch_model(fetcher, model)
-            deleted = await trio.to_thread.run_sync(model_store.deleted, self._folder, model.sha256)
-            for file in deleted:
-                await self._get(
-                    fetcher, ours / file.name, file.sha256, "model", bytes_max=file.byte_count
-                )
+            await self._fetch_deleted(fetcher, model)
         if model and await trio.Path(model.folder, PARTIAL_LIST).exists():
             await self._obtain("model", partial(self._open_sparse, model, codec))
+            if not self._is_split:
+                await self._obtain("model", self._complete)
         if data and self._text is not None and not self._text.exists():
             with suppress(_NotNeededError):
                 await self._get(fetcher, self._text, data.sha256, "text", bytes_max=data.bytes_max)
@@ -145,13 +153,13 @@ class RunFiles:
         self.problem = ""
 
     async def fetch_stage(self, cut: Cut) -> None:
-        """Fetch a pipeline stage's weights, waiting for members that have them."""
+        """Fetch a pipeline stage's weights, waiting until the Hub or members provide them."""
 
         async def fetch(donors: Sequence[PeerID]) -> None:
             assert self._sparse is not None  # `restore` may replace it between attempts
             await self._sparse.fetch_stage(cut, donors, partial(self._progress, "model"))
 
-        if self._sparse is not None:
+        if self.is_partial:
             try:
                 await self._retry("model", fetch)
             finally:
@@ -161,23 +169,46 @@ class RunFiles:
         """Complete a pipeline's base model, to merge adapters into it. Raises DataError, OSError."""
         if self._sparse is not None:
             try:
-                await self._sparse.complete(await self._transfers.shuffled_peers())
+                donors = await self._transfers.shuffled_peers()
+                await self._sparse.complete(donors, lambda done, total: None)
             except FetchError as error:
-                raise DataError(f"no member serves the rest of the base model: {error}") from error
+                raise DataError(
+                    f"no member serves the rest of the base model ({error}): {self._advice('model')}"
+                ) from error
+
+    async def _complete(self, donors: Sequence[PeerID]) -> None:
+        assert self._sparse is not None
+        await self._sparse.complete(donors, partial(self._progress, "model"))
 
     @property
     def is_partial(self) -> bool:
         """Whether the model directory lacks the weights of other stages."""
-        return self._sparse is not None and (self._folder / MODEL / PARTIAL_LIST).exists()
+        return self._sparse is not None and Path(self.run.model.folder, PARTIAL_LIST).exists()
 
     async def _open_sparse(
         self, model: ModelDirectory, codec: ComputeThread, donors: Sequence[PeerID]
     ) -> None:
         folder = Path(model.folder)
-        if not self._weights_sha256:
+        if not (self._weights_sha256 or self._hub):
             raise DataError(f"{folder} has only part of the weights: {_WHAT_HELPS['model']}")
         files = await trio.to_thread.run_sync(check_files, folder, model.sha256, model.files)
-        sparse = SparseModel(
+        sparse = self._partial_model(folder, files, codec)
+        await sparse.open(donors)
+        self._sparse = sparse
+
+    def _partial_model(
+        self, folder: Path, files: Iterable[NamedFile], codec: ComputeThread
+    ) -> SparseModel | PublishedModel:
+        if self._hub is not None:
+            return PublishedModel(
+                folder,
+                files,
+                hub=self._hub,
+                members=MemberSource(self._transfers.caller, codec),
+                given=self._transfers.given,
+                bytes_max=self._left_bytes,
+            )
+        return SparseModel(
             folder,
             files,
             self._weights_sha256,
@@ -186,25 +217,21 @@ class RunFiles:
             given=self._transfers.given,
             bytes_max=self._left_bytes,
         )
-        await sparse.open(donors)
-        self._sparse = sparse
 
     async def _fetch_model(self, fetcher: FileFetcher, model: ModelDirectory) -> None:
-        link = partial(model_store.link_stored, sparse=bool(self._weights_sha256))
+        published = self._hub is not None
+        sparse = published or (self._is_split and bool(self._weights_sha256))
+        link = partial(model_store.link_stored, sparse=sparse, published=published)
         if await trio.to_thread.run_sync(link, self._folder, model.sha256):
             return
-        place = self._folder / model_store.FILE_LIST
-        while True:
-            await self._get(fetcher, place, model.sha256, "model", bytes_max=LIST_BYTES_MAX)
-            try:
-                files = list_untrusted(await trio.Path(place).read_bytes(), model.sha256)
-                break
-            except RemoteProtocolError:  # truncated or foreign
-                await trio.Path(place).unlink()
+        files = await self._fetch_list(fetcher, model)
+        if await trio.Path(model.folder).is_dir():
+            log.info("fetched the config and tokenizer of the run's model from the Hub")
+            return
         if strange := [file.name for file in files if not is_model_file(file.name, model.files)]:
             await self._refuse(f"the run's model has a file {min(strange)}, which no model needs")
         listed = files
-        if self._weights_sha256:
+        if sparse:
             files = tuple(file for file in files if not is_weight_file(file.name))
         if (size := sum(file.byte_count for file in files)) > self._left_bytes:
             await self._refuse(
@@ -218,8 +245,40 @@ class RunFiles:
                 )
         if files != listed:
             await trio.to_thread.run_sync(_write_list, coming / PARTIAL_LIST, listed)
-        await trio.to_thread.run_sync(model_store.store, self._folder, coming)
+        store = partial(model_store.store, published=published)
+        await trio.to_thread.run_sync(store, self._folder, coming)
         log.info("fetched the run's model from members: bytes=%d", size)
+
+    async def _fetch_list(
+        self, fetcher: FileFetcher, model: ModelDirectory
+    ) -> tuple[NamedFile, ...]:
+        """Return the model's file list. From the Hub, the small files arrive with it."""
+        place = self._folder / model_store.FILE_LIST
+
+        async def fetch(donors: Sequence[PeerID]) -> None:
+            if not await self._small_files_from_hub(model):
+                await fetcher.fetch(place, model.sha256, donors, bytes_max=LIST_BYTES_MAX)
+
+        while True:
+            await self._obtain("model", fetch)
+            try:
+                return list_untrusted(await trio.Path(place).read_bytes(), model.sha256)
+            except RemoteProtocolError:  # truncated or foreign
+                await trio.Path(place).unlink()
+
+    async def _fetch_deleted(self, fetcher: FileFetcher, model: ModelDirectory) -> None:
+        deleted = await trio.to_thread.run_sync(model_store.deleted, self._folder, model.sha256)
+        with suppress(OSError):  # `_get` reports it
+            if deleted and await self._small_files_from_hub(model):
+                return
+        for file in deleted:
+            path = self._folder / MODEL / file.name
+            await self._get(fetcher, path, file.sha256, "model", bytes_max=file.byte_count)
+
+    async def _small_files_from_hub(self, model: ModelDirectory) -> bool:
+        if self._hub is None:
+            return False
+        return await store_small_files(self._hub, self._folder, model.sha256, self._left_bytes)
 
     async def _get(
         self, fetcher: FileFetcher, path: Path, sha256: str, what: str, *, bytes_max: int
@@ -237,6 +296,11 @@ class RunFiles:
         self._told(f"downloading the run's {what}: {done / 1e6:,.1f} of {total / 1e6:,.1f} MB")
 
     def _advice(self, what: str) -> str:
+        if what == "model" and self._hub is not None and self._hub.problem:
+            token = "" if self._transfers.config.may_use_hub_token else _TOKEN
+            return f"{self._hub.problem}{token}; otherwise {_WHAT_HELPS[what]}"
+        if what == "model" and self._sparse is not None:
+            return _ONLY_STAGES
         is_public_text = what == "text" and self._transfers.membership.run_key is None
         return _WHAT_HELPS[what] + (_PUBLIC_TEXT if is_public_text else "")
 
@@ -289,7 +353,26 @@ class RunFiles:
 
     async def give(self) -> None:
         """Serve the run's files until cancelled."""
-        await share_files(self._transfers, self.run, shards=self.shards is None)
+        async with trio.open_nursery() as nursery:
+            if self._hub is not None:
+                nursery.start_soon(self._relay)
+            await share_files(self._transfers, self.run, shards=self.shards is None)
+
+    async def _relay(self) -> None:
+        """Pass on weights from the Hub to members that cannot reach it, one new file at a time."""
+        asking, asked = trio.open_memory_channel[str](0)
+
+        def note(sha256: str) -> None:
+            with suppress(trio.WouldBlock):  # the member asks again
+                asking.send_nowait(sha256)
+
+        self._transfers.given.on_unknown = note
+        async for sha256 in asked:
+            if isinstance(self._sparse, PublishedModel):
+                try:
+                    await self._sparse.relay(sha256)
+                except (DataError, OSError) as error:
+                    log.info("not served to members: %s", error)
 
 
 def _write_list(path: Path, files: Iterable[NamedFile]) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -24,6 +24,7 @@ from murmura.swarm.data.shards.exchange import Members, ShardExchange
 from murmura.swarm.data.shards.feed import in_thread
 from murmura.swarm.data.shards.opening import SHARD_LIST, sources_of
 from murmura.swarm.files.fetching import FileFetcher
+from murmura.swarm.files.published_file import verified_manifest
 from murmura.swarm.files.sparse_model import stored_manifests
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.kinds.opening import save_prepared
@@ -34,6 +35,7 @@ from murmura.swarm.model_files.folder import (
     check_files,
     is_weight_file,
 )
+from murmura.swarm.state.manifest import Manifest
 
 log = logging.getLogger(__name__)
 
@@ -64,7 +66,7 @@ def shard_exchange(transfers: Transfers, data: ShardsSpec) -> ShardExchange:
     sources = sources_of(
         data,
         transfers.data_place,
-        uses_token=bool(transfers.config.run),
+        uses_token=transfers.config.may_use_hub_token,
         download_bytes_max=transfers.config.fetch_max_mb * 10**6,
     )
     members = Members(
@@ -114,13 +116,21 @@ async def _offer_model(transfers: Transfers, run: RunSpec, model: ModelDirectory
     missing = [file for file in files if not await given.serves(file.sha256)]
     if missing and await trio.Path(folder, PARTIAL_LIST).exists():
         weights = sorted(file for file in files if is_weight_file(file.name))
-        digest = info_of(run.mode).weights_sha256(run)
-        manifests = await trio.to_thread.run_sync(stored_manifests, folder, weights, digest)
+        manifests = await trio.to_thread.run_sync(_sparse_manifests, run, folder, weights)
         for file, manifest in zip(weights, manifests, strict=False):
-            given.offer_sparse(folder / (file.name + SPARSE_SUFFIX), manifest)
+            if manifest is not None and not await given.serves(file.sha256):
+                given.offer_sparse(folder / (file.name + SPARSE_SUFFIX), manifest)
         missing = [file for file in missing if file not in weights]
     for file in missing:
         await given.offer(folder / file.name, file.sha256)
+
+
+def _sparse_manifests(
+    run: RunSpec, folder: Path, weights: Sequence[NamedFile]
+) -> Sequence[Manifest | None]:
+    if run.model.published:
+        return [verified_manifest(folder, file) for file in weights]
+    return stored_manifests(folder, weights, info_of(run.mode).weights_sha256(run))
 
 
 async def _offer_text(

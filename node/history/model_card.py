@@ -57,6 +57,11 @@ def write_credits(
 def _adapter_warnings(facts: Mapping[str, Any]) -> Iterator[str]:
     if facts.get("base_name") == "":
         yield _BASE_FROM_PEERS
+    if facts.get("base_is_unconfirmed"):
+        yield (
+            f"these adapters refer to {facts['base_name']} on the Hub because the run does, but this"
+            " node got the model elsewhere: load them only if you trust that repository"
+        )
     if bits := facts.get("base_bits"):
         yield (
             f"these adapters were trained on {bits}-bit weights, and other programs answer worse with"
@@ -89,6 +94,8 @@ def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
         yield "It was trained from scratch."
     if "base_sha256" in facts:
         base = _literal(facts["base_name"]) if facts["base_name"] else "received from peers"
+        if revision := facts.get("base_revision"):
+            base += f" at revision {_literal(revision)}"
         yield f"\nBase model: {base} (hash {_literal(facts['base_sha256'])})."
         if facts["base_bits"]:
             yield f"Its weights were quantized to {facts['base_bits']} bits for training."

@@ -86,6 +86,8 @@ class NodeConfig:
     """How `data` is read in a run where each member has its own, as for `murmura new`."""
     share_text: bool = False
     """Serve the text to members even in a public run, which anyone may join."""
+    use_hub_token: bool = False
+    """Use this machine's Hugging Face token and cache for a run from peers, and pass on its files."""
     fetch_max_mb: Annotated[int, Range(1, 1 << 30)] = 40_000
     """The limit on downloads of a run's model and text."""
     shard_cache_mb: Annotated[int, Range(1, 1 << 30)] = 20_000
@@ -198,6 +200,11 @@ class NodeConfig:
                 raise SchemaError(f"schedule_hours[{index}]", str(error)) from error
         for name in ("http_listen", "transport_metrics_listen"):
             _check_http_address(name, getattr(self, name))
+
+    @property
+    def may_use_hub_token(self) -> bool:
+        """A run from peers gets this machine's access rights only with the operator's consent."""
+        return bool(self.run) or self.use_hub_token
 
     @property
     def compute_threads(self) -> int:

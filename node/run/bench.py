@@ -16,6 +16,7 @@ from murmura.node.host.config import NodeConfig
 from murmura.node.host.limits import cap_library_threads
 from murmura.node.modes import info_of
 from murmura.node.run.forecast import too_large_part
+from murmura.node.run.outline import with_outline
 from murmura.protocols.run import RunSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.errors import DeviceError
@@ -70,7 +71,8 @@ def measure_mode(run: RunSpec, config: NodeConfig, seconds: float) -> Iterator[M
     measure = cast("Measure", getattr(importlib.import_module(module), name))
     wanted = {"device": config.device} if info.takes_device else {}
     try:
-        yield from measure(run, config.data, seconds, **wanted)
+        with with_outline(run, uses_token=config.may_use_hub_token or not config.join) as local:
+            yield from measure(local, config.data, seconds, **wanted)
     except DeviceError as error:
         raise ConfigError(str(error), "`--device auto` selects an available device") from error
     except DataError as error:

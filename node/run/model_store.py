@@ -22,31 +22,38 @@ FILE_LIST: Final = "model.files"
 DOWNLOAD: Final = "model.partial"
 _MODELS: Final = "models"
 _SPARSE: Final = ".sparse"
+_PUBLISHED: Final = ".hub"
+"""A partial model from the Hub is verified differently, so it is stored separately."""
 
 
-def link_stored(folder: Path, sha256: str, *, sparse: bool) -> bool:
+def link_stored(folder: Path, sha256: str, *, sparse: bool, published: bool = False) -> bool:
     """Give a run the model that another run has downloaded. Returns whether there is one.
 
     Args:
       sparse: the run is a pipeline that can complete a partial model.
+      published: it does so by the hashes that the Hub publishes.
     """
     for other in folder.parent.iterdir():  # earlier versions kept a copy in each run
         model = other / MODEL
         if model.is_dir() and not model.is_symlink() and (other / FILE_LIST).exists():
             store(other, model)
     for path in sorted(_models(folder).glob("*")):
-        if path.stem == sha256 and (sparse or not (path / PARTIAL_LIST).exists()):
+        is_usable = sparse and path.suffix == (_PUBLISHED if published else _SPARSE)
+        if path.stem == sha256 and (is_usable or not (path / PARTIAL_LIST).exists()):
             _link(folder, path)
             return True
     return False
 
 
-def store(folder: Path, download: Path) -> None:
+def store(folder: Path, download: Path, *, published: bool = False) -> None:
     """Move a run's verified download into the store."""
     name = hashlib.sha256((folder / FILE_LIST).read_bytes()).hexdigest()
-    path = _models(folder) / (name + _SPARSE * (download / PARTIAL_LIST).exists())
+    suffix = _PUBLISHED if published else _SPARSE
+    path = _models(folder) / (name + suffix * (download / PARTIAL_LIST).exists())
     path.parent.mkdir(mode=0o700, exist_ok=True)
     if path.exists():
+        for file in download.iterdir() if published else ():  # restores deleted ones
+            file.replace(path / file.name)
         shutil.rmtree(download)
     else:
         download.replace(path)

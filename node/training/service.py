@@ -339,7 +339,7 @@ class TrainingService:
                 await trio.to_thread.run_sync(_check_gguf, path, run)
             if lacks_base and (options.get("merged") or is_gguf(path)):
                 await self._files.fetch_all_weights()
-            elif lacks_base:
+            elif lacks_base and not run.model.published:
                 warnings.append(
                     "this node has only its stage of the base model: load the adapters on a complete"
                     " copy, or use `murmura export --merged`"

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field, replace
 from typing import Annotated, ClassVar, Final, Literal, NamedTuple, Self, TypeAlias
 
-from murmura.protocols.run.data import DataSettings
+from murmura.protocols.run.data import HUB_NAME, DataSettings
 from murmura.protocols.run.kind import KindSettings
 from murmura.protocols.schema import Range, SchemaError, Size
 
@@ -13,6 +14,7 @@ Dtype: TypeAlias = Literal["float32", "float64"]
 """Both are precise enough for replicas to agree. Lower precisions are not supported yet."""
 
 EXPERTS: Final = "experts."
+COMMIT: Final = re.compile("[0-9a-f]{40}")
 _BYTE_VALUES: Final = 256
 _LAYER_MATRICES: Final = 16
 """The width x width matrices assumed per layer if the run has no parameter count. A transformer layer has 12."""
@@ -25,6 +27,13 @@ class ModelDirectory(NamedTuple):
     sha256: str
     files: int
     """The version of the file list."""
+
+
+class HubRevision(NamedTuple):
+    """A model on the Hugging Face Hub, at one commit."""
+
+    name: str
+    revision: str
 
 
 class ModelSettings(KindSettings):
@@ -66,6 +75,11 @@ class ModelSettings(KindSettings):
     @property
     def directory(self) -> ModelDirectory | None:
         """None if code alone defines the model."""
+        return None
+
+    @property
+    def published(self) -> HubRevision | None:
+        """Where the run says that the Hub has the files of `directory`."""
         return None
 
     def located_at(self, folder: str) -> Self:
@@ -267,7 +281,7 @@ class HuggingFaceSpec(ModelSettings):
     """
 
     TOKENS: ClassVar[str] = "int32"
-    ADDED: ClassVar[tuple[str, ...]] = ("lora", "files", "base_bits")
+    ADDED: ClassVar[tuple[str, ...]] = ("lora", "files", "base_bits", "hub", "revision")
     LOCAL: ClassVar[tuple[str, ...]] = ("folder",)
 
     has_tokenizer = True
@@ -297,12 +311,22 @@ class HuggingFaceSpec(ModelSettings):
     """Maximum bits per frozen weight. 16 is lossless for a model published in 16 bits."""
     files: Literal[1, 2] = 1
     """Which files the hash covers. Version 2 adds all tokenizer files and follows the shard index."""
+    hub: Annotated[str, Size(0, 200)] = ""
+    """The model's name on the Hugging Face Hub, from which each node fetches what it needs."""
+    revision: Annotated[str, Size(0, 40)] = ""
+    """The commit of `hub`."""
     folder: Annotated[str, Size(0, 4096)] = field(default="", compare=False)
     """Where the files are on this machine. Not hashed, and never sent."""
 
     def __post_init__(self) -> None:
         if self.lora is None and self.base_bits != 32:
             raise SchemaError("base_bits", "applies to frozen weights, so it needs [model.lora]")
+        if (self.hub or self.revision) and not HUB_NAME.fullmatch(self.hub):
+            raise SchemaError("hub", "must be a model's name, as in owner/name")
+        if self.hub and not COMMIT.fullmatch(self.revision):
+            raise SchemaError("revision", "must be a commit of 40 hex digits")
+        if self.hub and self.files != 2:
+            raise SchemaError("files", "must be 2 for a model from the Hub")
 
     def learns_from(self, data: DataSettings) -> bool:
         return data.is_text
@@ -318,6 +342,10 @@ class HuggingFaceSpec(ModelSettings):
     @property
     def directory(self) -> ModelDirectory:
         return ModelDirectory(self.folder, self.sha256, self.files)
+
+    @property
+    def published(self) -> HubRevision | None:
+        return HubRevision(self.hub, self.revision) if self.hub else None
 
     def located_at(self, folder: str) -> Self:
         return replace(self, folder=folder)

@@ -46,6 +46,15 @@ class ChunkFile:
         start, size = self._extent(index)
         return os.pread(self.descriptor, size, start)
 
+    def write(self, index: int, data: bytes) -> None:
+        self.reserve([index])
+        self.chunk(index)[:] = data
+
+    def holes(self) -> list[int]:
+        """Return the chunks that are all zeros, as those that were never written are."""
+        chunks = range(len(self.manifest.chunks))
+        return [i for i in chunks if self.is_new or self.read(i) == bytes(self._extent(i)[1])]
+
     def missing(self, chunks: Iterable[int]) -> list[int]:
         """Return which of these chunks do not have their hash yet."""
         found = []

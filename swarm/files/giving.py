@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import hashlib
 import io
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeAlias
 
 import trio
 
@@ -19,12 +20,16 @@ from murmura.swarm.files.manifests import describe, manifest_of
 from murmura.swarm.state.chunks import as_bytes_tensor
 from murmura.swarm.state.manifest import Manifest
 
+Elsewhere: TypeAlias = Callable[[int], Awaitable[bytes | None]]
+"""Tries to get a verified chunk that this node does not store."""
+
 
 @dataclass(frozen=True, slots=True)
 class _Given:
     source: Path | bytes
     manifest: Manifest
     is_sparse: bool = False
+    elsewhere: Elsewhere | None = None
 
 
 class GivenFiles:
@@ -35,6 +40,8 @@ class GivenFiles:
         self.bytes_given = 0
         self.copies_of: Callable[[str], Iterable[Path]] = lambda sha256: ()
         """Returns where a file may be that is only hashed when a member asks for it."""
+        self.on_unknown: Callable[[str], None] = lambda sha256: None
+        """Called when a member asks for a file that is not served."""
         self._hashing = trio.Lock()
         self._damaged: dict[Path, int] = {}
         """The change time at which each had the wrong hash. A repair may keep the modification time."""
@@ -58,14 +65,18 @@ class GivenFiles:
         """Tell whether a file has been offered and still exists."""
         if (given := self._files.get(sha256)) is None:
             return False
-        return isinstance(given.source, bytes) or await trio.Path(given.source).exists()
+        if isinstance(given.source, bytes) or given.elsewhere is not None:
+            return True
+        return await trio.Path(given.source).exists()
 
     def withdraw(self, sha256: str) -> None:
         self._files.pop(sha256, None)
 
-    def offer_sparse(self, path: Path, manifest: Manifest) -> None:
+    def offer_sparse(
+        self, path: Path, manifest: Manifest, *, elsewhere: Elsewhere | None = None
+    ) -> None:
         """Serve whichever chunks of a file are present at request time."""
-        self._files[manifest.part] = _Given(path, manifest, is_sparse=True)
+        self._files[manifest.part] = _Given(path, manifest, is_sparse=True, elsewhere=elsewhere)
 
     async def _offer_copy(self, sha256: str) -> None:
         for path in self.copies_of(sha256):
@@ -84,6 +95,7 @@ class GivenFiles:
             await self._offer_copy(call.part)
         given = self._files.get(call.part)
         if given is None:
+            self.on_unknown(call.part)
             raise Refusal("not-here", "this node does not serve that file")
         manifest = given.manifest
         reply = encode(StateReply(version=manifest.version, root=manifest.root))
@@ -92,6 +104,8 @@ class GivenFiles:
         if call.chunk >= len(manifest.chunks):
             raise Refusal("bad-request", f"there are {len(manifest.chunks)} chunks")
         data = await trio.to_thread.run_sync(_read, given, call.chunk)
+        if data is None and given.elsewhere is not None:
+            data = await given.elsewhere(call.chunk)
         if data is None and given.is_sparse:
             raise Refusal("not-here", "this node has only other chunks of that file")
         if data is None:  # or we would be blamed for corrupt data

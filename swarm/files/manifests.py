@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.run.files import NamedFile
 from murmura.swarm.state.manifest import CHUNK_BYTES, Manifest, NamedSpec
 
 FILES_SERVICE: Final = "files"
@@ -34,6 +35,13 @@ def describe(file: BinaryIO, name: str) -> tuple[Manifest, str]:
         size += len(data)
     tensors = (NamedSpec(_BYTES, "uint8", (size,)),)
     return Manifest(name, VERSION, tensors, CHUNK_BYTES, tuple(chunks)), whole.hexdigest()
+
+
+def layout_of(file: NamedFile) -> Manifest:
+    """Return how a file is divided into chunks, with zeros for their hashes."""
+    tensors = (NamedSpec(_BYTES, "uint8", (file.byte_count,)),)
+    count = -(-file.byte_count // CHUNK_BYTES)
+    return Manifest(file.sha256, VERSION, tensors, CHUNK_BYTES, (bytes(32),) * count)
 
 
 def check_file_untrusted(manifest: Manifest, *, bytes_max: int) -> None:

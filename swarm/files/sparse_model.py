@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -23,29 +22,26 @@ from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.calls import Caller
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.chunk_file import ChunkFile
+from murmura.swarm.files.chunk_sources import MemberSource, bytes_in, covering
 from murmura.swarm.files.giving import GivenFiles
-from murmura.swarm.files.manifests import FILES_SERVICE, VERSION
 from murmura.swarm.files.weights import (
     PREFIX_BYTES,
     header_span,
     manifests_digest,
+    may_be_tied,
     stage_tensors,
     tensor_spans,
 )
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.model_files.folder import (
-    CONFIG,
     PARTIAL_LIST,
     SPARSE_SUFFIX,
     is_weight_file,
-    read_json,
 )
 from murmura.swarm.models.cut import Cut
-from murmura.swarm.state.chunks import ChunkFetch, FetchError
-from murmura.swarm.state.fetch import FetchPlan
-from murmura.swarm.state.files import replacing, write_all
+from murmura.swarm.state.chunks import FetchError
+from murmura.swarm.state.files import replacing, sync_path, write_all
 from murmura.swarm.state.manifest import Manifest
-from murmura.swarm.system.calls import flush
 
 _MANIFEST_SUFFIX: Final = ".chunks"
 
@@ -73,7 +69,7 @@ class SparseModel:
         self._folder = folder
         self._named = sorted(file for file in files if is_weight_file(file.name))
         self._digest = digest
-        self._chunks = partial(ChunkFetch, caller, codec, version=VERSION, service=FILES_SERVICE)
+        self._members = MemberSource(caller, codec)
         self._given = given
         self._bytes_max = bytes_max
         self._verified: dict[ChunkFile, set[int]] = {}
@@ -97,19 +93,22 @@ class SparseModel:
         async with self._lock:
             await self._fetch(await run_sync(self._spans, cut), donors, progress)
 
-    async def complete(self, donors: Sequence[PeerID]) -> None:
+    async def complete(
+        self,
+        donors: Sequence[PeerID],
+        progress: Callable[[int, int], None] = lambda done, total: None,
+    ) -> None:
         """Fetch the rest, and turn the directory into an ordinary model."""
         async with self._lock:
-            await self._fetch({f: [range(f.manifest.byte_count)] for f in self._verified}, donors)
-            await run_sync(self._publish)
+            spans = {file: [range(file.manifest.byte_count)] for file in self._verified}
+            await self._fetch(spans, donors, progress)
+            await run_sync(make_whole, self._folder, self._named)
 
     async def _fetch_manifests(self, donors: Sequence[PeerID]) -> list[Manifest]:
         problem = "there is no donor"
         for donor in donors:
             try:
-                found = [
-                    (await self._chunks(part=f.sha256).manifest([donor]))[1] for f in self._named
-                ]
+                found = [(await self._members.manifest(f, [donor]))[1] for f in self._named]
             except FetchError as error:
                 problem = str(error)
                 continue
@@ -131,7 +130,7 @@ class SparseModel:
 
     def _spans(self, cut: Cut) -> dict[ChunkFile, list[range]]:
         stored = {file: tensor_spans(file.path) for file in self._verified}
-        tied = bool(read_json(self._folder / CONFIG).get("tie_word_embeddings", True))
+        tied = may_be_tied(self._folder)
         wanted = stage_tensors([n for spans in stored.values() for n in spans], cut, tied=tied)
         return {file: [spans[n] for n in wanted & spans.keys()] for file, spans in stored.items()}
 
@@ -141,44 +140,43 @@ class SparseModel:
         donors: Sequence[PeerID],
         progress: Callable[[int, int], None] = lambda done, total: None,
     ) -> None:
-        wanted = {file: _covering(spans[file], file.manifest.chunk_bytes) for file in spans}
-        sizes = {f: sum(len(f.manifest.chunk_range(i)) for i in wanted[f]) for f in spans}
+        wanted = {file: covering(spans[file], file.manifest.chunk_bytes) for file in spans}
+        sizes = {file: bytes_in(file.manifest, wanted[file]) for file in spans}
         later = total = sum(sizes.values())
-        if total > self._bytes_max:
-            raise DataError(
-                f"this node needs {total / 1e6:,.0f} MB of the run's model, more than `murmura run --fetch-max-mb N` allows"
-            )
+        check_download(total, self._bytes_max)
 
-        def tell(done: int, file_bytes: int) -> None:
-            progress(total - later - (file_bytes - done), total)
+        def tell(remaining: int) -> None:
+            progress(total - later - remaining, total)
 
         for file, chunks in wanted.items():
             later -= sizes[file]
-            fetch = self._chunks(part=file.manifest.part, progress=tell)
-            missing = await self._missing(file, chunks)
-            await run_sync(file.reserve, missing)
-            while missing:
-                # A donor with another stage fails repeatedly and is dropped, although it may have
-                # later chunks. A single chunk is asked of every donor.
-                first = self._chunks(part=file.manifest.part)
-                await first.run(_plan(file.manifest, missing[:1], donors), file, file.manifest)
-                with suppress(FetchError):
-                    await fetch.run(_plan(file.manifest, missing[1:], donors), file, file.manifest)
-                missing = await self._missing(file, chunks)
+            unchecked = sorted(chunks - self._verified[file])
+            missing = await run_sync(file.missing, unchecked, abandon_on_cancel=True)
+            self._verified[file] |= chunks.difference(missing)
+            await self._members.fill(file, missing, donors, tell)
+            self._verified[file] |= chunks
 
-    async def _missing(self, file: ChunkFile, chunks: set[int]) -> list[int]:
-        unchecked = sorted(chunks - self._verified[file])
-        missing = await run_sync(file.missing, unchecked, abandon_on_cancel=True)
-        self._verified[file] |= chunks.difference(missing)
-        return missing
 
-    def _publish(self) -> None:
-        """Link instead of renaming: a stage may be loading, and a crash must leave a valid directory."""
-        for named, file in zip(self._named, self._verified, strict=True):
-            flush(file.descriptor)
-            with suppress(FileExistsError):
-                (self._folder / named.name).hardlink_to(file.path)
-        (self._folder / PARTIAL_LIST).unlink(missing_ok=True)
+def check_download(byte_count: int, bytes_max: int) -> None:
+    """Raise DataError if a download exceeds the operator's limit."""
+    if byte_count > bytes_max:
+        raise DataError(
+            f"this node needs {byte_count / 1e6:,.0f} MB of the run's model, more than"
+            " `murmura run --fetch-max-mb N` allows"
+        )
+
+
+def make_whole(folder: Path, weights: Iterable[NamedFile]) -> None:
+    """Give complete sparse files their ordinary names. Raises OSError.
+
+    Links instead of renaming: a stage may be loading, and a crash must leave a valid directory.
+    """
+    for file in weights:
+        path = folder / (file.name + SPARSE_SUFFIX)
+        sync_path(path)
+        with suppress(FileExistsError):
+            (folder / file.name).hardlink_to(path)
+    (folder / PARTIAL_LIST).unlink(missing_ok=True)
 
 
 def stored_manifests(folder: Path, weights: Sequence[NamedFile], digest: str) -> list[Manifest]:
@@ -189,18 +187,3 @@ def stored_manifests(folder: Path, weights: Sequence[NamedFile], digest: str) ->
         if manifests_digest(manifests) == digest:
             return manifests
     return []
-
-
-def _covering(spans: Iterable[range], chunk_bytes: int) -> set[int]:
-    return {
-        index
-        for span in filter(None, spans)
-        for index in range(span.start // chunk_bytes, (span.stop - 1) // chunk_bytes + 1)
-    }
-
-
-def _plan(manifest: Manifest, chunks: Sequence[int], donors: Sequence[PeerID]) -> FetchPlan:
-    plan = FetchPlan(manifest, donors)
-    for index in set(range(len(manifest.chunks))).difference(chunks):
-        plan.have(index)
-    return plan

@@ -11,7 +11,7 @@ from typing import Final
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.manifests import manifest_of
-from murmura.swarm.model_files.folder import files_in, is_weight_file
+from murmura.swarm.model_files.folder import CONFIG, files_in, is_weight_file, read_json
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.state.manifest import Manifest
 
@@ -21,6 +21,11 @@ _HEADER_BYTES_MAX: Final = 100_000_000
 _DECODER: Final = r"(?:\w+\.|model\.language_model\.|language_model\.model\.)?"
 _LAYER: Final = re.compile(_DECODER + r"(?:layers|h|blocks)\.([0-9]{1,4})\.")
 _EMBEDDING: Final = re.compile(_DECODER + r"(?:embed_tokens|wte|embed_in|word_embeddings)\.weight")
+_FINAL_NORM: Final = re.compile(
+    _DECODER + r"(?:norm|norm_f|ln_f|final_layer_?norm)\.(?:weight|bias)"
+)
+_ENCODER: Final = re.compile(r"(?:model\.)?(?:vision_tower|visual|multi_modal_projector)\.")
+"""No stage reads them. The first keeps them, so that the members together have the whole model."""
 _OUTPUTS: Final = frozenset({"lm_head.weight", "embed_out.weight"})
 
 
@@ -74,6 +79,11 @@ def tensor_spans(path: Path) -> dict[str, range]:
     return spans
 
 
+def may_be_tied(folder: Path) -> bool:
+    """Tell whether a model may use its embedding as its output. Raises DataError."""
+    return bool(read_json(folder / CONFIG).get("tie_word_embeddings", True))
+
+
 def stage_tensors(names: Collection[str], cut: Cut, *, tied: bool) -> set[str]:
     """Return the stored tensors that a stage may read: all that are not known to belong to another.
 
@@ -84,6 +94,10 @@ def stage_tensors(names: Collection[str], cut: Cut, *, tied: bool) -> set[str]:
     shares_output = not any(_EMBEDDING.fullmatch(name) for name in names)
 
     def is_needed(name: str) -> bool:
+        if _ENCODER.match(name):
+            return cut.is_first
+        if _FINAL_NORM.fullmatch(name):
+            return cut.is_last
         if layer := _LAYER.match(name):
             return int(layer[1]) in cut.layers
         if _EMBEDDING.fullmatch(name):

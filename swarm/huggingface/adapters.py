@@ -6,6 +6,7 @@ They are saved in `peft`'s format: `adapter_config.json` and `adapter_model.safe
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import warnings
@@ -19,14 +20,14 @@ from safetensors import SafetensorError
 from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
 
-from murmura.protocols.run.model import EXPERTS, LoraSpec, is_expert_target
+from murmura.protocols.run.model import COMMIT, EXPERTS, LoraSpec, is_expert_target
 from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.causal_lm import untie
-from murmura.swarm.huggingface.hub import find_fetched, is_hub_name, name_of
+from murmura.swarm.huggingface.hub import find_fetched, find_revision, is_hub_name, name_of
 from murmura.swarm.model_files.composite import DECODER, composite_name, text_name
 from murmura.swarm.model_files.config import open_composite
-from murmura.swarm.model_files.folder import read_json
+from murmura.swarm.model_files.folder import ABOUT, is_partial, read_json
 from murmura.swarm.model_files.offline import offline
 from murmura.swarm.models.initial import fill_uniform
 from murmura.swarm.state.files import replacing, write_all
@@ -190,6 +191,7 @@ def save_adapters(
     adapters: Mapping[str, Tensor],
     *,
     hub_name: str | None = None,
+    revision: str = "",
 ) -> None:
     """Write the two files that `PeftModel.from_pretrained` reads. Raises OSError.
 
@@ -197,9 +199,11 @@ def save_adapters(
       source: the base model's directory.
       adapters: under the names that a network has for them.
       hub_name: the base model's name, if `source` is not in the Hub cache.
+      revision: the commit of `hub_name`.
     """
     config = _config(lora).to_dict() | {
         "base_model_name_or_path": hub_name or name_of(source) or str(source.resolve()),
+        "revision": revision or None,
         "inference_mode": True,
         "target_modules": [name for name in lora.targets if name not in lora.expert_targets],
     }
@@ -228,6 +232,7 @@ def _loads_with_encoders(folder: Path) -> bool:
 def load_adapters(folder: Path) -> tuple[Path, LoraSpec, dict[str, Tensor]]:
     """Return the base model's directory and the adapters from `save_adapters` or `peft`. Raises DataError."""
     config = _in_our_terms(read_json(folder / ADAPTER_CONFIG))
+    revision = str(config.pop("revision")) if COMMIT.fullmatch(str(config.get("revision"))) else ""
     if setting := _other_kind(config):
         raise DataError(
             f"the adapters in {folder} are of another kind than plain LoRA ({setting[:64]!a} in"
@@ -239,7 +244,9 @@ def load_adapters(folder: Path) -> tuple[Path, LoraSpec, dict[str, Tensor]]:
         tensors = load_file(folder / ADAPTER_WEIGHTS)
     except (SchemaError, SafetensorError, OSError) as error:
         raise DataError(f"the adapters in {folder} cannot be read: {error}") from error
-    base = find_fetched(named) if is_hub_name(named) else Path(named)
+    base: Path | None = Path(named)
+    if is_hub_name(named):
+        base = _pinned_base(folder, named, revision) if revision else find_fetched(named)
     if base is None or not base.is_dir():
         raise DataError(
             f"the adapters in {folder} are for the model {named!a}, which is not on this machine: fetch"
@@ -254,6 +261,20 @@ def load_adapters(folder: Path) -> tuple[Path, LoraSpec, dict[str, Tensor]]:
         # The encoders' adapters have no effect on text.
         adapters = {own: tensor for name, tensor in adapters.items() if (own := text_name(name))}
     return base, lora, adapters
+
+
+def _pinned_base(folder: Path, name: str, revision: str) -> Path:
+    """Return the base model from the Hub cache, or else the exporting node's complete copy."""
+    if cached := find_revision(name, revision):
+        return cached
+    own = read_json(folder / ABOUT).get("base_folder") if (folder / ABOUT).is_file() else None
+    if isinstance(own, str) and os.path.isdir(own) and not is_partial(Path(own)):
+        return Path(own)
+    raise DataError(
+        f"the adapters need the whole of {name}, which is not on this machine: fetch it with"
+        f" `hf download {name} --revision {revision}`. While a pipeline's nodes are running,"
+        " `murmura chat` and `murmura eval` use its newest model without that"
+    )
 
 
 def _in_our_terms(config: dict[str, Any]) -> dict[str, Any]:

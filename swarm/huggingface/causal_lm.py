@@ -153,6 +153,8 @@ def open_weights(folder: Path, files: int, network: Any, *, partial: bool = Fals
     """Return the tensors for a whole network or a stage, to be read on demand. Raises DataError."""
     config = open_config(folder)
     paths = weight_files(folder, files, partial=partial)
+    if not paths:
+        raise DataError(f"{folder} has no weights")
     whole = open_composite(folder)
     names = list(network.state_dict())
     is_part = whole is not None and network.config.model_type != whole.model_type
@@ -161,9 +163,10 @@ def open_weights(folder: Path, files: int, network: Any, *, partial: bool = Fals
         outline(config)  # the run's limits have covered only the text model
     weights = Weights(paths, skeleton(config), tied=config.tie_word_embeddings)
     found: Tensors = weights
-    if not weights.covers(map(composite_name, names) if is_part else names):
+    needed = set(map(composite_name, names) if is_part else names)
+    if not weights.covers(needed):
         # The library may split tensors or supply defaults. Otherwise it reports what is missing.
-        loaded = _with_weights(config, paths)
+        loaded = _with_weights(config, paths, needed if partial else None)
         untie(loaded)
         found = loaded.state_dict()
     return _TextPart(found) if is_part else found
@@ -216,7 +219,10 @@ def bare(config: PreTrainedConfig, torch_seed: int = 0) -> nn.Module:
     return cast("nn.Module", network)
 
 
-def _with_weights(config: PreTrainedConfig, files: list[Path]) -> nn.Module:
+def _with_weights(
+    config: PreTrainedConfig, files: list[Path], needed: set[str] | None = None
+) -> nn.Module:
+    """Load a model with the library. The files must have all its tensors, or the `needed` ones."""
     kind: Any = type(outline(config))
     try:
         tensors = {name: t for file in files for name, t in load_file(file).items()}
@@ -235,7 +241,7 @@ def _with_weights(config: PreTrainedConfig, files: list[Path]) -> nn.Module:
         raise DataError(
             f"the weights in {files[0].parent} do not fit their config: {str(error)[:200]}"
         ) from error
-    if lacking := sorted(told["missing_keys"]):
+    if lacking := sorted(key for key in told["missing_keys"] if needed is None or key in needed):
         raise DataError(
             f"the weights in {files[0].parent} lack {len(lacking)} tensors of the model, {lacking[0]} among them"
         )

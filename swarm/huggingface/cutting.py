@@ -21,7 +21,7 @@ from murmura.swarm.huggingface.decoding import DecoderCache
 from murmura.swarm.huggingface.drawn import initialize, redraw
 from murmura.swarm.huggingface.weights import fill
 from murmura.swarm.model_files.config import open_config
-from murmura.swarm.model_files.folder import weight_files
+from murmura.swarm.model_files.folder import has_weights
 from murmura.swarm.model_files.offline import offline
 from murmura.swarm.models.cut import Cut, cut_of
 
@@ -97,7 +97,7 @@ def build_cut(
     check_cut(folder)
     config = open_config(folder, tied=False)
     stage = cut_network(skeleton(config), cut).train()
-    if weight_files(folder, files, partial=True):
+    if has_weights(folder, files):
         fill(stage.network, open_weights(folder, files, stage.network, partial=True), frozen_bits)
         return stage
     other = cut_network(skeleton(config), cut)

@@ -1,4 +1,4 @@
-"""Downloads Hugging Face Hub models, only for a name that the user typed and never one from a run."""
+"""Downloads whole Hugging Face Hub models, only for a name that the user typed and never one from a run."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from murmura.protocols.run import HuggingFaceSpec
+from murmura.protocols.run.model import HubRevision
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.hub_errors import explained
 from murmura.swarm.model_files.extra import needs_extra
@@ -19,9 +20,13 @@ from murmura.swarm.model_files.folder import (
     PROCESSOR_CONFIGS,
     TOKENIZER_EXTRAS,
     check_files,
+    has_weights,
+    is_partial,
 )
 
 _NAME: Final = re.compile(r"\w[\w.-]*/\w[\w.-]*", re.ASCII)
+_ORIGIN: Final = "hub.origin"
+"""In a downloaded model: the name and revision under which the Hub listed the same files."""
 _RUN_FILES: Final = (*FILES, *TOKENIZER_EXTRAS, *PROCESSOR_CONFIGS, "model*.safetensors")
 
 
@@ -77,6 +82,41 @@ def base_name_of(model: HuggingFaceSpec) -> str | None:
             if (snapshot / CONFIG).read_bytes() == (folder / CONFIG).read_bytes():
                 check_files(snapshot, model.sha256, model.files)
                 return name_of(snapshot)
+    return None
+
+
+def confirm_origin(folder: Path, origin: HubRevision) -> None:
+    """Record that the Hub has a directory's files. Raises OSError."""
+    (folder / _ORIGIN).write_text("@".join(origin), "utf-8")
+
+
+def is_confirmed(model: HuggingFaceSpec) -> bool:
+    """Tell whether this machine has seen that the Hub model which a run names is the run's."""
+    folder = Path(model.folder).resolve()
+    with suppress(OSError):
+        return (folder / _ORIGIN).read_bytes() == f"{model.hub}@{model.revision}".encode()
+    return (name_of(folder), folder.name) == model.published
+
+
+def with_all_weights(model: HuggingFaceSpec) -> HuggingFaceSpec:
+    """Replace a partial Hub model by the complete one in the Hub cache. Raises DataError."""
+    if not (model.hub and is_partial(Path(model.folder))):
+        return model
+    if (cached := find_revision(model.hub, model.revision)) is None:
+        raise DataError(
+            "this needs the whole base model, and this node has only its stage: fetch it with"
+            f" `hf download {model.hub} --revision {model.revision}`, and try again"
+        )
+    check_files(cached, model.sha256, model.files)
+    return model.located_at(str(cached))
+
+
+def find_revision(name: str, revision: str) -> Path | None:
+    """Return the directory of one commit of a Hub model, if this machine has all its weights."""
+    folder = _cache() / f"models--{name.replace('/', '--')}" / "snapshots" / revision
+    with suppress(OSError, DataError):
+        if has_weights(folder):
+            return folder
     return None
 
 

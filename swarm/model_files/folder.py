@@ -9,7 +9,7 @@ import functools
 import hashlib
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,6 +26,8 @@ TEMPLATE: Final = "chat_template.jinja"
 GGUF_SUFFIX: Final = ".gguf"
 PARTIAL_LIST: Final = "partial.files"
 """Marks a directory with only some stages' weights, and lists the complete model's files."""
+OUTLINE: Final = "outline"
+"""Marks a temporary partial directory whose weights are all zero, and may be loaded as such."""
 SPARSE_SUFFIX: Final = ".sparse"
 """Suffix of a weight file with holes, so that no other program loads it."""
 _SMALL: Final = (
@@ -94,6 +96,8 @@ def files_in(folder: Path, version: int = 1) -> tuple[NamedFile, ...]:
         raise DataError(
             f"there is no model directory {folder}: name one that `save_pretrained` wrote"
         )
+    if is_partial(folder):
+        return _partial_files(folder)
     try:
         weights = [path.name for path in weight_files(folder, version)]
         small = _SMALL if version == 1 else (*_SMALL, *TOKENIZER_EXTRAS, _INDEX)
@@ -127,31 +131,49 @@ def weight_files(folder: Path, version: int = 2, *, partial: bool = False) -> li
     Args:
       partial: the caller reads only headers or a downloaded stage, so sparse files will do.
     """
-    if (folder / PARTIAL_LIST).exists():
-        if partial:
+    if is_partial(folder):
+        if partial or (folder / OUTLINE).exists():
             return sorted(folder.glob(f"*.safetensors{SPARSE_SUFFIX}"))
         raise DataError(
             f"{folder} has only the weights of this node's pipeline stage: use a complete copy of the"
             " model, or run `murmura export --merged PATH` while the nodes are running"
         )
-    if version > 1 and (folder / _SINGLE).is_file():
-        return [folder / _SINGLE]
-    if version == 1 or not (folder / _INDEX).is_file():
-        names = weights_among([path.name for path in folder.iterdir() if path.is_file()])
-        return [folder / name for name in names]
+    present = [path.name for path in folder.iterdir() if path.is_file()]
+    names = weights_among(present) if version == 1 else weights_named_by(folder, present)
+    return [folder / name for name in names]
+
+
+def weights_named_by(folder: Path, present: Collection[str]) -> list[str]:
+    """Return which of a model's files `transformers` would load. Reads only its index. Raises DataError."""
+    if _SINGLE in present:
+        return [_SINGLE]
+    if _INDEX not in present:
+        return weights_among(list(present))
+    names = sorted(set(shards_by_tensor(folder).values()))
+    for name in names:
+        if not (_SHARD.fullmatch(name) and name in present):
+            raise DataError(f"{folder / _INDEX} lists {name[:120]!a}, which is not a shard there")
+    return names
+
+
+def shards_by_tensor(folder: Path) -> dict[str, str]:
+    """Return a model's index; empty if it has none. Raises DataError."""
+    if not (folder / _INDEX).is_file():
+        return {}
     shards = read_json(folder / _INDEX).get("weight_map")
     if not isinstance(shards, dict):
         raise DataError(f"{folder / _INDEX} has no weight_map")
-    names = sorted(set(map(str, shards.values())))
-    for name in names:
-        if not (_SHARD.fullmatch(name) and (folder / name).is_file()):
-            raise DataError(f"{folder / _INDEX} lists {name[:120]!a}, which is not a shard there")
-    return [folder / name for name in names]
+    return {tensor: str(shard) for tensor, shard in shards.items()}
+
+
+def is_partial(folder: Path) -> bool:
+    """Tell whether a model directory lacks the weights of some stages."""
+    return (folder / PARTIAL_LIST).exists()
 
 
 def has_weights(folder: Path, version: int = 2) -> bool:
     """Return whether a model directory has weights, or only describes the architecture."""
-    return bool(weight_files(folder, version, partial=True))
+    return is_partial(folder) or bool(weight_files(folder, version))
 
 
 def has_template(folder: Path) -> bool:
@@ -176,9 +198,10 @@ def small_files_among(names: Sequence[str]) -> list[str]:
 
 def check_files(folder: Path, sha256: str, version: int = 1) -> tuple[NamedFile, ...]:
     """Return a directory's files if they match the run's hash. Raises DataError."""
-    is_partial = (folder / PARTIAL_LIST).exists()
-    files = _partial_files(folder, sha256) if is_partial else files_in(folder, version)
+    files = files_in(folder, version)
     found = digest_of(files)
+    if found != sha256 and is_partial(folder):
+        raise DataError(f"{folder} is damaged: delete it to download it again")
     if found != sha256:
         raise DataError(
             f"the model in {folder} is not the one that this run trains: its hash is {found}, the run names {sha256};"
@@ -192,10 +215,11 @@ def is_weight_file(name: str) -> bool:
     return bool(_SHARD.fullmatch(name))
 
 
-def _partial_files(folder: Path, sha256: str) -> tuple[NamedFile, ...]:
+def _partial_files(folder: Path) -> tuple[NamedFile, ...]:
     """Hash all but the weights, whose chunks are verified whenever a stage is built."""
     try:
-        listed = list_untrusted((folder / PARTIAL_LIST).read_bytes(), sha256)
+        raw = (folder / PARTIAL_LIST).read_bytes()
+        listed = list_untrusted(raw, hashlib.sha256(raw).hexdigest())
         return tuple(f if is_weight_file(f.name) else _hashed(folder / f.name) for f in listed)
     except (OSError, RemoteProtocolError) as error:
         raise DataError(f"{folder} is damaged: delete it to download it again ({error})") from error

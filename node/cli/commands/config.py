@@ -65,13 +65,15 @@ def check(*, run_file: str | None, as_json: bool, node: ChosenNode) -> None:
             warnings_about,
         )
         from murmura.node.run.forecast import check_fits, forecast_lines, forecast_reports
+        from murmura.node.run.outline import with_outline
         from murmura.node.run.start import start_lines
 
         known = known_here(loaded.config, loaded.paths)
         spec = read_run_file(Path(chosen).expanduser(), known=known)
         check_node_options(spec, options_of(loaded.config))
         check_fits(spec, loaded.config)
-        check_data(spec, data_place(replace(loaded.config, run=str(chosen))))
+        with with_outline(spec) as local:
+            check_data(local, data_place(replace(loaded.config, run=str(chosen))))
         report |= {"run_name": spec.name, "run_id": str(spec.run_id), "mode": spec.mode}
         began = start_lines(spec, loaded.paths.state_dir / "runs")
         report["doubts"] = warnings_about(spec)

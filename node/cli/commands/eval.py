@@ -228,18 +228,17 @@ def _list(run_file: str | None, paths: Paths, *, as_json: bool) -> None:
     from murmura.node.evaluation.rows import run_rows
     from murmura.node.run.file import read_run_file
     from murmura.node.run.last_run import last_data_of, last_run_of
+    from murmura.node.run.outline import with_outline
 
     if run_file is not None:
-        run = read_run_file(file := Path(run_file).expanduser())
-        folder = None
-        place = beside(run.data.pattern, file.parent)
+        file = Path(run_file).expanduser()
+        with with_outline(read_run_file(file)) as run:
+            rows = held_out_rows(run, run_rows(run, beside(run.data.pattern, file.parent), None))
     elif found := stored_run(paths, last_run_of(paths)):
-        run = found
-        folder = paths.run_dir(found.run_id)
-        place = "" if run.has_own_data else last_data_of(paths, run.run_id)
+        place = "" if found.has_own_data else last_data_of(paths, found.run_id)
+        rows = held_out_rows(found, run_rows(found, place, paths.run_dir(found.run_id)))
     else:
         raise NodeError("this node has not taken part in a run", "name a run file")
-    rows = held_out_rows(run, run_rows(run, place, folder))
     if as_json:
         print_json({"schema_version": 1, "held_out": rows})
         return

@@ -42,6 +42,7 @@ _SETTINGS = {
             "The run's model: a save_pretrained directory or a Hugging Face Hub name.",
         ),
         "share_text": ("", "Send the training text to peers even if the run is public."),
+        "use_hub_token": ("", "Use your Hugging Face token for what a joined run names."),
         "fetch_max_mb": ("MB", "Download limit for the run's model and text."),
         "shard_cache_mb": ("MB", "Disk space for the shards of a corpus."),
         "data_folders": ("DIR", "Directory in which a run fetched from peers may read text."),

@@ -9,6 +9,7 @@ from torch import Tensor
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.export.huggingface.trained import TrainedModel, forms_of
 from murmura.swarm.huggingface.causal_lm import open_weights, outline, skeleton
+from murmura.swarm.huggingface.hub import with_all_weights
 from murmura.swarm.model_files.composite import text_name
 from murmura.swarm.model_files.config import open_composite
 from murmura.swarm.model_files.folder import has_weights
@@ -18,7 +19,7 @@ class WithEncoders:
     """Like a `TrainedModel`, with the source's other tensors unchanged. Raises DataError."""
 
     def __init__(self, text: TrainedModel, model: HuggingFaceSpec) -> None:
-        folder = Path(model.folder)
+        folder = Path(with_all_weights(model).folder)
         tied = text.network.config.tie_word_embeddings
         self._text = text
         config = open_composite(folder, tied=tied)

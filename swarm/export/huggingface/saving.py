@@ -45,6 +45,7 @@ from murmura.swarm.model_files.folder import (
     TOKENIZER_EXTRAS,
     end_tokens,
     has_template,
+    is_partial,
     read_json,
     small_files_among,
     weight_files,
@@ -110,13 +111,16 @@ def save_folder(
         told["turns" if isinstance(chat, TurnsSpec) else "chat"] = encode_for_peers(chat)
     if adapts and model.is_quantized:
         told["base_bits"] = model.base_bits
+    if adapts and model.hub and not is_partial(source):
+        told["base_folder"] = str(source.resolve())
     # ABOUT comes early, so that an interrupted export is recognized as ours.
     if trained is None:
         assert model.lora is not None
         named = {name.removeprefix(PREFIX): converted(t, dtype) for name, t in parameters.items()}
         path.mkdir(parents=True, exist_ok=True)
         _write_json(path / ABOUT, told)
-        save_adapters(path, source, model.lora, named, hub_name=base_name_of(model))
+        hub_name = model.hub or base_name_of(model)
+        save_adapters(path, source, model.lora, named, hub_name=hub_name, revision=model.revision)
     else:
         write_shards(path, trained, dtype)
         _write_json(path / ABOUT, told)

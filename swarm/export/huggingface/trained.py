@@ -11,6 +11,7 @@ from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import Merger, adapts_ends
 from murmura.swarm.huggingface.causal_lm import PREFIX, open_weights, skeleton
+from murmura.swarm.huggingface.hub import with_all_weights
 from murmura.swarm.huggingface.weights import as_frozen
 from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.folder import has_weights
@@ -54,6 +55,8 @@ class TrainedModel:
         elif odd := (self._keys.keys() - state.keys()) | (own.keys() - self._keys.keys()):
             raise DataError(f"these are not the parameters of the whole model: {min(odd)}")
         needs_base = self.forms.keys() - self._keys.keys() and has_weights(folder, model.files)
+        if needs_base:
+            folder = Path(with_all_weights(model).folder)
         self._base = open_weights(folder, model.files, self.network) if needs_base else buffers
 
     def __getitem__(self, name: str) -> Tensor:

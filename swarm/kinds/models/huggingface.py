@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.data import DataSettings
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.hub import base_name_of
+from murmura.swarm.huggingface.hub import base_name_of, is_confirmed
 from murmura.swarm.kinds.models.base import Cache, Chat, ModelKind, Writer
 from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.folder import has_weights, weight_files
@@ -58,7 +58,7 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
     def as_stored(self) -> HuggingFaceSpec:
         """Runs without `base_bits` also keep a 16-bit base in 16 bits. The size of its files shows it."""
         spec = self.spec
-        if spec.lora and spec.base_bits == 32 and spec.folder:
+        if spec.lora and spec.base_bits == 32 and spec.folder and not spec.hub:
             with suppress(OSError, DataError):
                 files = weight_files(self._folder, spec.files, partial=True)
                 if 0 < sum(file.stat().st_size for file in files) < 2.1 * spec.parameters:
@@ -71,10 +71,12 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
         folder = self._folder.resolve()
         if spec.lora is None and _is_only_architecture(folder):
             return {"from_scratch": True}
-        hub_name = base_name_of(spec) or ""
+        hub_name = spec.hub or base_name_of(spec) or ""
         return {
             "base_hub_name": hub_name,
             "base_name": hub_name or ("" if folder.stem == spec.sha256 else folder.name),
+            "base_revision": spec.revision,
+            "base_is_unconfirmed": bool(spec.hub) and not is_confirmed(spec),
             "base_sha256": spec.sha256,
             "base_bits": spec.base_bits if spec.is_quantized else None,
         }

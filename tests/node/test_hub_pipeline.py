@@ -1,0 +1,101 @@
+"""A pipeline on a Hub model, from `murmura new` to its export, in whole nodes."""
+
+from __future__ import annotations
+
+import json
+import shutil
+
+import pytest
+import torch
+import trio
+
+from benchmarks.pretraining.local_hub import COMMIT, MODEL
+from murmura.node.create.choices import Choices
+from murmura.node.create.run_file import create_run_file
+from murmura.node.errors import ConfigError
+from murmura.node.run.file import read_run_file
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.hub import with_all_weights
+from murmura.swarm.huggingface.text_model import open_folder
+from tests.node.nodes import invite_of
+from tests.node.test_collective import play, train, until
+from tests.swarm.data.corpus.runs import faq, write_rows
+from tests.swarm.data.shards.conftest import serve as serve
+from tests.swarm.huggingface.folders import make_folder, transformers
+
+pytestmark = pytest.mark.slow
+
+
+def write_sharded(folder):
+    make_folder(folder, tie_word_embeddings=True)
+    model = transformers.AutoModelForCausalLM.from_pretrained(folder)
+    (folder / "model.safetensors").unlink()
+    model.save_pretrained(folder, max_shard_size="30KB")
+    return folder
+
+
+def new_run(folder, model=MODEL):
+    write_rows(folder / "faq.jsonl", faq(20))
+    said = []
+    choices = Choices(model=model, stages=2, rank=4, passes=2, lr=0.01)
+    text = create_run_file(str(folder / "faq.jsonl"), choices, said.append)
+    (folder / "run.toml").write_text(text)
+    return read_run_file(folder / "run.toml"), "\n".join(said)
+
+
+def cache(folder):
+    repository = folder / "hub-cache/models--local--model"
+    (repository / "refs").mkdir(parents=True, exist_ok=True)
+    (repository / "refs/main").write_text(COMMIT)
+    return shutil.copytree(folder / "model", repository / "snapshots" / COMMIT)
+
+
+def test_new_reads_only_headers_and_works_offline_from_the_cache(tmp_path, serve, monkeypatch):
+    hub = serve(write_sharded(tmp_path / "model"), kind="model")
+    run, said = new_run(tmp_path)
+    assert (run.model.published, run.model.folder) == ((MODEL, COMMIT), "")
+    assert max(each.byte_count for each in hub.downloads if each.name.endswith("tensors")) < 2000
+    assert "stage 1 fetches" in said
+
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", True)
+    with pytest.raises(ConfigError, match="offline"):
+        new_run(tmp_path)
+    cache(tmp_path)
+    local, said = new_run(tmp_path)
+    assert (local.model.sha256, local.model.published) == (run.model.sha256, None)
+    assert "from this machine" in said
+
+
+@pytest.mark.parametrize("is_gated", [False, True])
+def test_nodes_fetch_their_stages_and_export_adapters_for_the_hub_model(tmp_path, serve, is_gated):
+    hub = serve(write_sharded(tmp_path / "model"), kind="model")
+    hub.is_gated = is_gated
+    new_run(tmp_path)
+    shards = len(list((tmp_path / "model").glob("*.safetensors")))
+
+    async def script(world):
+        first = await world.node(run=str(tmp_path / "run.toml"), threads=1, nice=0, private=True)
+        second = await world.node(join=invite_of(first), threads=1, nice=0)
+        await second.joining.run_known.wait()
+        services = [await train(world, node) for node in (first, second)]
+        await until(services[1], lambda status: status["finished"])
+        for node in first, second:
+            assert 0 < len(list(node.membership.folder.glob("model/*.sparse"))) < shards
+        assert all(each.has_token for each in hub.downloads) == is_gated
+        facts = await services[1].export(tmp_path / "tuned", {})
+        assert any("trust that repository" in line for line in facts["warnings"]) == is_gated
+        with pytest.raises(DataError, match=f"hf download {MODEL} --revision {COMMIT}"):
+            await trio.to_thread.run_sync(with_all_weights, second.local_run().model)
+        hub.is_down = True
+        await services[1].export(tmp_path / "merged", {"merged": True})
+        await services[1].export(tmp_path / "again", {})
+
+    play(tmp_path, script)
+    config = json.loads((tmp_path / "tuned/adapter_config.json").read_text())
+    assert (config["base_model_name_or_path"], config["revision"]) == (MODEL, COMMIT)
+    with pytest.raises(DataError, match="hf download"):
+        open_folder(tmp_path / "tuned")
+    merged = open_folder(tmp_path / "merged").module.state_dict()
+    torch.testing.assert_close(open_folder(tmp_path / "again").module.state_dict(), merged)
+    cache(tmp_path)
+    torch.testing.assert_close(open_folder(tmp_path / "tuned").module.state_dict(), merged)
