@@ -121,7 +121,7 @@ def _noise(losses: Sequence[float]) -> float:
 
 def best_model_warnings(step: int, first_step: int) -> list[str]:
     """Return what to tell the user who exports the model of `step` as the best one."""
-    if step > first_step:
+    if step not in (0, first_step):
         return []
-    model = "initial" if first_step else "untrained"
+    model = "initial" if step else "untrained"
     return [f"the best model is the {model} one of step {step:,}: this node saw no lower loss"]

@@ -26,7 +26,7 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.source import DataSource, LocalSource, RunData
 from murmura.swarm.files.giving import GivenFiles
-from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.mode_info import Forecast, NodeOptions
 from murmura.swarm.state.best import BestStore
 from murmura.swarm.state.part import Part
 
@@ -168,6 +168,8 @@ class RunContext:
     """Number of other members remembered from before this start."""
     fitting_stages: tuple[int, ...] = ()
     """The stages that this node's memory can hold, largest first; empty if that is unknown."""
+    can_hold: Callable[[Forecast], bool] = lambda part: True
+    """Whether a part of this size fits in this node's memory."""
     fetch_weights: Callable[[Cut], Awaitable[None]] | None = None
     """Waits until a stage's pretrained weights are on disk; None if all are."""
     ended: Callable[[], Awaitable[None]] = trio.sleep_forever

@@ -147,6 +147,8 @@ class Metric:
     """Unit of the value in the section. The metric uses the corresponding base unit."""
     label: tuple[str, str] = ("", "")
     """Label name and value. For a list, give only the name; the value is the item's index."""
+    column: str = ""
+    """For a list of tables, the key of the value in each."""
 
     @property
     def full_name(self) -> str:

@@ -16,6 +16,7 @@ from murmura.node.amendments.continuing import (
     pipeline_hosts,
     training,
 )
+from murmura.node.amendments.recut import capture_recut, check_recuttable, describe
 from murmura.node.amendments.store import Store
 from murmura.node.amendments.text import stage_own_text
 from murmura.node.amendments.weights import Daemon, Rewind, capture, capture_any
@@ -68,6 +69,8 @@ class Request:
     ban: tuple[PeerID, ...] = ()
     unban: tuple[PeerID, ...] = ()
     owner: PeerID | None = None
+    recut: bool = False
+    stages: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,6 +81,7 @@ class Drafter:
       daemon: None if the node is stopped.
       members: the peers that this node knows to take part.
       standings: this node's, and those of the members that it can reach.
+      permit: lets this node hold the run; see `protocols.amendments.hold`.
     """
 
     store: Store
@@ -87,12 +91,15 @@ class Drafter:
     members: frozenset[PeerID]
     say: Callable[[str], None]
     standings: tuple[Standing, ...] = ()
+    permit: bytes = b""
 
     def draft(self, request: Request) -> Amendment:
         access = self._access(request)
         phase = self._phase(request)
         continues = False
-        if phase is not None and self.chain.run.shares_steps:
+        if phase is not None and request.recut:
+            phase = self._recut(phase, request.stages)
+        elif phase is not None and self.chain.run.shares_steps:
             phase, continues = self._with_start(phase, request.rewind)
         amendment = Amendment(
             previous=self.chain.rank.digest,
@@ -141,10 +148,27 @@ class Drafter:
                 run = replace(run, data=data)
         if request.length is not None:
             phase = replace(phase, steps=request.length.steps_of(run))
-        if phase == old and request.rewind is None:
+        if phase == old and request.rewind is None and not request.recut:
             return None
         replace(phase, step=0 if run.shares_steps else None, weights="").applied_to(chain.original)
         return phase
+
+    def _recut(self, phase: Phase, stages: int) -> Phase:
+        check_recuttable(self.chain.run)
+        if self.daemon is None:
+            raise ConfigError(
+                "a recut needs the members' speeds and state", "start the nodes with `murmura run`"
+            )
+        if self.chain.phases != self.store.active().phases:
+            raise ConfigError(
+                "the previous amendment has not taken effect on this node", "try again in a moment"
+            )
+        check_members_end(self.chain.run, self.standings, phase.steps)
+        self.say("Training pauses while this node gathers the adapters and their optimizer state.")
+        gathered, weights = capture_recut(self.store, self.daemon, self.permit, stages)
+        for line in (*describe(gathered.cut, self.daemon), *gathered.warnings):
+            self.say(line)
+        return self._starting_at(replace(phase, cut=gathered.cut), gathered.step, weights)
 
     def _with_start(self, phase: Phase, rewind: Rewind) -> tuple[Phase, bool]:
         """Add the start for nodes without a state. Also tell whether the others keep theirs."""
@@ -256,6 +280,8 @@ class Drafter:
         if phase is not None:
             if request.rewind is not None:
                 yield f"rewind to step {phase.step}"
+            if request.recut and phase.cut is not None:
+                yield f"recut to {' + '.join(map(str, phase.cut.layers))} layers"
             if phase.steps != run.training.steps:
                 yield f"steps {run.training.steps} -> {phase.steps}"
             if phase.lr != run.optimizer.lr:

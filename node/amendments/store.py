@@ -29,7 +29,14 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
-from murmura.swarm.state.best_files import BEST, HISTORY, read_history, scan_best, write_history
+from murmura.swarm.state.best_files import (
+    BEST,
+    HISTORY,
+    WHOLE_MODEL,
+    read_history,
+    scan_best,
+    write_history,
+)
 from murmura.swarm.state.checkpoint import FOLDER
 from murmura.swarm.state.start import AMENDMENTS
 
@@ -77,6 +84,13 @@ class Store:
         current = {_name_of(self.active()): self.folder / FOLDER}
         return current | {path.name: path / FOLDER for path in earlier}
 
+    def run_in(self, phase: str) -> RunSpec:
+        """Return the run with the stages that it had in a phase of `checkpoint_folders`."""
+        active = self.active()
+        lengths = (0, *(entry.number for entry in active.phases)) if active.cut else ()
+        chains = (Chain(active.original, active.entries[:length]) for length in lengths)
+        return next((chain for chain in chains if _name_of(chain) == phase), active).run
+
     def enter_scheduled(self) -> None:
         """Call it before training starts. After a crash at any point, calling it again completes it."""
         if not (self.files / _NEXT).exists():
@@ -100,6 +114,8 @@ class Store:
         until = new.shared_until(old) if same_data else None
         best, _ = scan_best(checkpoints, run.run_id)
         stale = [c for part, c in best.items() if until is None or part.validation.step > until]
+        if new.cut != old.cut:  # the amendment's file has the best model in one piece
+            stale += [c for part, c in best.items() if part.name != WHOLE_MODEL]
         moved = [file for c in stale for file in (c.file, c.manifest_file)]
         if new.origin != old.origin:
             moved += [path for path in checkpoints.glob("*") if path.name not in (BEST, HISTORY)]

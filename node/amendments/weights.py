@@ -37,12 +37,15 @@ def capture(store: Store, daemon: Daemon | None, rewind: Rewind) -> tuple[int, s
             step = daemon("export", path=str(path), **options)["step"]
         else:
             step = _write_stored(path, store, best=bool(rewind))
-        if not step:
-            return 0, ""
-        with path.open("rb") as file:
-            sha256 = hashlib.file_digest(file, "sha256").hexdigest()
-        path.replace(parameters_file(store.folder, sha256))
-    return step, sha256
+        return step, store_by_hash(store, path) if step else ""
+
+
+def store_by_hash(store: Store, path: Path) -> str:
+    """Move a file of parameters to where an amendment can name it, and return its hash."""
+    with path.open("rb") as file:
+        sha256 = hashlib.file_digest(file, "sha256").hexdigest()
+    path.replace(parameters_file(store.folder, sha256))
+    return sha256
 
 
 def capture_any(store: Store, daemon: Daemon | None) -> tuple[int, str]:
@@ -92,6 +95,7 @@ def _write_step(path: Path, store: Store, daemon: Daemon | None, step: int) -> i
         export_checkpoints(path, run, abandoned, step=step)
         return step
     for phase, folder in store.checkpoint_folders().items():
+        run = store.run_in(phase)
         if daemon is not None:
             into = str(path.parent / phase)
             daemon("gather", phase=phase, step=step, into=into)
@@ -110,9 +114,22 @@ def _write_step(path: Path, store: Store, daemon: Daemon | None, step: int) -> i
         if start and start.step and (file := parameters_file(store.folder, start.weights)).exists():
             known.add(start.step)
             if start.step == step:
-                shutil.copyfile(file, path)
+                copy = _copy_parameters if start.cut else shutil.copyfile
+                copy(file, path)
                 return step
     raise NodeError(
         f"no complete checkpoint of step {step} was found",
         f"this node has checkpoints at these steps: {', '.join(map(str, sorted(known))) or 'none'}",
     )
+
+
+def _copy_parameters(source: Path, target: Path) -> None:
+    """Leave out a recut's optimizer state and best model."""
+    from murmura.swarm.export.single_file import ExportError, read_export, write_tensors
+    from murmura.swarm.state.portable import parameters_in
+
+    try:
+        about, tensors = read_export(source)
+    except ExportError as error:
+        raise NodeError(str(error)) from error
+    write_tensors(target, parameters_in(tensors), about)

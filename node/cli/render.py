@@ -11,6 +11,7 @@ import click
 
 from murmura.node.cli.activity import activity
 from murmura.node.cli.contributions import contributions_text
+from murmura.node.cli.stages import stage_lines
 from murmura.node.host.hints import complete_hints
 from murmura.node.modes import MODES
 from murmura.protocols.answers import Answers, answers_text
@@ -71,6 +72,7 @@ def _status_lines(report: dict[str, Any], *, everything: bool) -> Iterator[str]:
     for warning in section.get("warnings", ()):
         yield f"warning    {warning}"
     yield f"members    {', '.join(who_is_here(report))}{_skew(network)}"
+    yield from stage_lines(report, section)
     for row in section.get("suspects", ()):
         yield f"suspect    {_suspect(row, network.get('names') or {})}"
     services = report["services"]

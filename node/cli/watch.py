@@ -30,6 +30,7 @@ from murmura.node.cli.render import (
     state_of,
     status_lines,
 )
+from murmura.node.cli.stages import facts_of
 from murmura.node.errors import NodeError
 from murmura.node.host.hints import complete_hints
 from murmura.protocols.shown import counted, duration, shown_all
@@ -40,7 +41,7 @@ SEEN_MAX: Final = 600
 _BARS: Final = " ▁▂▃▄▅▆▇█"
 _ROWS_MAX: Final = 12
 _RUN_RATE: Final = "run_samples_per_second"
-_SHARED_LINES: Final = ("answers ", "accepted ", "amendment ")
+_SHARED_LINES: Final = ("answers ", "accepted ", "amendment ", "bottleneck ", "advice ")
 """Lines of the plain status that are shown as they are."""
 
 Ask = Callable[[], dict[str, Any]]
@@ -239,6 +240,8 @@ def _stages(report: Mapping[str, Any], section: Mapping[str, Any]) -> Renderable
         columns.append([_peer(row["peer_id"], report) for row in held] or [Text("nobody", "red")])
     if not columns:
         return Text("no member yet")
+    if rows := section.get("stages"):
+        table.add_row(*(Text("\n".join(facts_of(row)), "dim") for row in rows))
     for row in range(min(_ROWS_MAX, max(map(len, columns)))):
         table.add_row(*[column[row] if row < len(column) else "" for column in columns])
     return table

@@ -56,10 +56,11 @@ def export_best(
 def _first_complete(
     run: RunSpec, retained: Mapping[BestPart, Checkpoint], ranked: Sequence[Validation]
 ) -> tuple[Validation, StoredModel]:
-    is_whole = any(part.name == WHOLE_MODEL for part in retained)
-    names = (WHOLE_MODEL,) if is_whole else info_of(run.mode).checkpoint_parts(run)
+    all_whole = {part.name for part in retained} == {WHOLE_MODEL}
     problems: list[NodeError] = []
     for validation in ranked:
+        is_whole = all_whole or BestPart(WHOLE_MODEL, validation) in retained
+        names = (WHOLE_MODEL,) if is_whole else info_of(run.mode).checkpoint_parts(run)
         try:
             return validation, _load(retained, names, validation)
         except (CheckpointRefusedError, PartsMissingError) as error:

@@ -33,6 +33,6 @@ def no_best_model() -> NodeError:
 
 def best_model_advice(run: RunSpec, best: Validation | None) -> list[str]:
     """Return what to tell the user who exports a diverged model, if a trained one is retained."""
-    if best is None or best.step <= run.first_step or "best" not in info_of(run.mode).options:
+    if best is None or best.step in (0, run.first_step) or "best" not in info_of(run.mode).options:
         return []
     return [f"`murmura export --best PATH` writes the best model, that of step {best.step:,}"]

@@ -242,7 +242,8 @@ def _of_mode(mode: str, metrics: Iterable[Metric], section: Status) -> Iterator[
         data = section.get(metric.key)
         if isinstance(data, list | tuple):
             for index, item in enumerate(data):
-                family.add_metric([str(index)], item * metric.unit.scale)
+                if (number := item[metric.column] if metric.column else item) is not None:
+                    family.add_metric([str(index)], number * metric.unit.scale)
         elif data is not None:
             family.add_metric([value] if label else [], data * metric.unit.scale)
     yield from (family for family in found.values() if family.samples)

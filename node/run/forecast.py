@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from typing import Any, Final
 
 from murmura.node.errors import ConfigError
@@ -177,6 +179,11 @@ def fitting_stages(spec: RunSpec, config: NodeConfig) -> tuple[int, ...]:
     return tuple(p.stage for p in parts if p.stage is not None and _fits(spec, p, machine))
 
 
+def can_hold(spec: RunSpec, config: NodeConfig) -> Callable[[Forecast], bool]:
+    """Return a test of whether a new part may be planned for this node."""
+    return partial(_fits, spec, machine=usable_machine(config))
+
+
 def room_for_activations(spec: RunSpec, config: NodeConfig) -> int:
     """Return half of the host memory that the program and the largest possible part leave free."""
     machine = _machine(config)
@@ -195,7 +202,8 @@ def heap_target_bytes(spec: RunSpec, config: NodeConfig) -> int | None:
 
 
 def _candidates(spec: RunSpec, config: NodeConfig) -> list[Forecast]:
-    return [part for part in forecasts(spec) if config.stage in (None, part.stage) and config.host]
+    stage = None if spec.recut_hosts else config.stage
+    return [part for part in forecasts(spec) if stage in (None, part.stage) and config.host]
 
 
 def _least_bytes(part: Forecast) -> int:

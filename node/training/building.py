@@ -10,7 +10,7 @@ from murmura.node.errors import NodeError
 from murmura.node.modes import build_mode
 from murmura.node.participation.participation import Participation
 from murmura.node.run.file_places import remember_model_folder
-from murmura.node.run.forecast import fitting_stages
+from murmura.node.run.forecast import can_hold, fitting_stages
 from murmura.node.run.own_files import with_own_files
 from murmura.node.run.start import start_lines
 from murmura.node.security.evidence import EvidenceService
@@ -41,6 +41,7 @@ def build_services(participation: Participation) -> Iterable[Service]:
     context = dataclasses.replace(
         context_of(participation, run),
         fitting_stages=fitting_stages(run, machine.config),
+        can_hold=can_hold(run, machine.config),
         fetch_weights=files.fetch_stage,
         ended=files.end.wait,
         feed=files.shards.feed if files.shards else None,

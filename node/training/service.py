@@ -58,6 +58,7 @@ from murmura.swarm.mode import (
 )
 from murmura.swarm.mode_info import merge_of
 from murmura.swarm.model_files.folder import is_gguf
+from murmura.swarm.recutting import Recutter, Recutting
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
 
 if TYPE_CHECKING:
@@ -283,6 +284,9 @@ class TrainingService:
 
     def generation(self) -> GenerationClient | None:
         return self._mode.generation() if isinstance(self._mode, Generating) else None
+
+    def recutter(self) -> Recutter | None:
+        return self._mode.recutter() if isinstance(self._mode, Recutting) else None
 
     def publishing(self) -> Publishing | None:
         return self._mode if isinstance(self._mode, Publishing) else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field, replace
-from typing import Annotated, Final
+from typing import Annotated, ClassVar, Final, Protocol, Self, runtime_checkable
 
 from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.ids import PeerID
@@ -34,8 +34,30 @@ class Access:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Recut:
+    """A new division of the model into stages."""
+
+    layers: Annotated[tuple[Annotated[int, Range(1, 1024)], ...], Size(1, 1024)]
+    hosts: Annotated[tuple[Peers, ...], Size(1, 1024)]
+    """The members for which each stage is sized."""
+
+    def __post_init__(self) -> None:
+        if len(self.hosts) != len(self.layers):
+            raise SchemaError("hosts", "must have an entry for each stage")
+
+
+@runtime_checkable
+class HasStages(Protocol):
+    """A mode's table that a `Recut` can change."""
+
+    def with_layers(self, layers: tuple[int, ...]) -> Self: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Phase:
     """The settings from one amendment on. They are complete, so a member can skip earlier phases."""
+
+    ADDED: ClassVar[tuple[str, ...]] = ("cut",)
 
     steps: Annotated[int, Range(1, 1 << 62)]
     lr: Annotated[float, Range(1e-12, 1e12)]
@@ -47,6 +69,8 @@ class Phase:
     weights: Annotated[str, Size(0, 64)] = ""
     """SHA-256 of the parameters at that step. Empty at step 0."""
     weights_bytes: Natural = 0
+    cut: Recut | None = None
+    """With None, the stages are the run file's."""
 
     def __post_init__(self) -> None:
         if (self.step or self.weights) and not (self.step and _SHA256.fullmatch(self.weights)):
@@ -62,6 +86,8 @@ class Phase:
             raise SchemaError("step", f"does not suit the mode {run.mode}")
         if self.data is not None and not run.data.is_replaceable:
             raise SchemaError("data", f"cannot replace data of the kind {run.data.kind!r}")
+        if self.cut is not None and not isinstance(run.table, HasStages):
+            raise SchemaError("cut", f"does not suit the mode {run.mode}")
         model = run.model
         start = run.start if self.step is None else None
         if self.context is not None:
@@ -76,6 +102,7 @@ class Phase:
             data=self.data or run.data,
             model=model,
             start=start,
+            table=run.table.with_layers(self.cut.layers) if self.cut else run.table,
         )
 
 

@@ -10,7 +10,7 @@ from typing import Annotated, Final
 
 import msgpack
 
-from murmura.protocols.amendments.amendment import CONTINUE, Access, Amendment, Digest, Phase
+from murmura.protocols.amendments.amendment import CONTINUE, Access, Amendment, Digest, Phase, Recut
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
@@ -111,6 +111,10 @@ class Chain:
         return self.phases[-1].amendment.phase if self.phases else None
 
     @property
+    def cut(self) -> Recut | None:
+        return self.phase.cut if self.phase else None
+
+    @property
     def origin(self) -> Origin:
         if not self._restarts:
             return self.original.origin
@@ -124,7 +128,8 @@ class Chain:
             return self.original
         number = self.phases[-1].number
         digest = self.rank.phase_digest
-        revision = Revision(number, digest, self.original.run_id, self.origin)
+        hosts = self.cut.hosts if self.cut else ()
+        revision = Revision(number, digest, self.original.run_id, self.origin, hosts)
         return replace(self.phase.applied_to(self.original), amendment=revision)
 
     @property

@@ -19,13 +19,17 @@ class Holders:
             if replicas and (record.commits_step or replicas & before):
                 self._holders[stage] = replicas
 
-    def awaited(self, view: View, silent: Collection[PeerID]) -> str:
-        """Describe the first stage whose holders are all gone, or return an empty string."""
-        lost = [
-            (stage, holders)
+    def lost(self, view: View, silent: Collection[PeerID]) -> dict[int, set[PeerID]]:
+        """Return the stages whose holders are all gone, with those holders."""
+        return {
+            stage: holders
             for stage, holders in enumerate(self._holders)
             if holders and all(peer in silent or peer not in view for peer in holders)
-        ]
+        }
+
+    def awaited(self, view: View, silent: Collection[PeerID]) -> str:
+        """Describe the first stage whose holders are all gone, or return an empty string."""
+        lost = list(self.lost(view, silent).items())
         if not lost:
             return ""
         stage, holders = lost[0]

@@ -48,7 +48,7 @@ from murmura.protocols.pipeline.events import (
 from murmura.protocols.pipeline.failure_detector import FailureDetector
 from murmura.protocols.pipeline.grants import Grant
 from murmura.protocols.pipeline.history import History
-from murmura.protocols.pipeline.leader import Leader, LeaderMessage
+from murmura.protocols.pipeline.leader import Leader, LeaderMessage, Phase
 from murmura.protocols.pipeline.leases import first_generation
 from murmura.protocols.pipeline.messages import (
     SPEED_MAX,
@@ -212,6 +212,11 @@ class Ledger:
     def owes_step(self) -> bool:
         """Whether this member has reduced a step that the next record may commit, or may already have committed."""
         return self.member is not None and self._reducing.is_told
+
+    @property
+    def is_committing(self) -> bool:
+        """Whether a step may still be committed although the run is held."""
+        return self.owes_step or (self.lead is not None and self.lead.phase is not Phase.ASSIGNING)
 
     def hold(self, *, held: bool) -> None:
         """Keep the run at its step for as long as this node leads, or let it continue."""

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
-from typing import Annotated, ClassVar, Literal, TypeAlias, cast
+from dataclasses import dataclass, replace
+from typing import Annotated, ClassVar, Literal, Self, TypeAlias, cast
 
 from murmura.protocols.pipeline.view import MICROBATCHES_MAX
 from murmura.protocols.run.data import SharedTextSpec
@@ -58,6 +58,10 @@ class PipelineSpec:
     """Hash of the weight files' chunk hashes. If set, a node downloads and verifies only its own stage."""
     speeds: Annotated[tuple[Annotated[float, Range(1e-3, 1e6)], ...], Size(0, 1024)] = ()
     """Relative speeds of the machines for which `layers` was chosen. If set, nodes are matched to stages by a short benchmark."""
+
+    def with_layers(self, layers: tuple[int, ...]) -> Self:
+        """Return the table after a recut."""
+        return replace(self, stages=len(layers), layers=layers, speeds=())
 
     def check_run(self, run: RunSpec) -> None:
         """Reject a model that cannot be split this way, and batches that do not divide into microbatches."""

@@ -12,7 +12,7 @@ import msgpack
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
-from murmura.protocols.ids import RunID
+from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.run.data import (
     DataSpec,
 )
@@ -95,6 +95,8 @@ class Revision:
     run_id: RunID
     origin: Origin
     """The last amendment, this one or an earlier one, that discarded the members' state."""
+    hosts: tuple[tuple[PeerID, ...], ...] = ()
+    """After a recut, the members for which each stage is sized."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -208,6 +210,11 @@ class RunSpec(_Common):
     def continues(self) -> bool:
         """Whether members have brought their state from an earlier phase into this one."""
         return self.amendment is not None and self.amendment.number != self.origin.number
+
+    @property
+    def recut_hosts(self) -> tuple[tuple[PeerID, ...], ...]:
+        """See `Revision.hosts`. They replace the nodes' own choices of a stage."""
+        return self.amendment.hosts if self.amendment is not None else ()
 
     def settings(self, shape: type[TableT]) -> TableT:
         """Return the mode's table. Raises TypeError if the run has another mode."""

@@ -58,6 +58,23 @@ class FlatAdamW8:
             self._second.write(span, sqrt(second), dither)
 
 
+def decode_moment(codes: Tensor, scales: Tensor) -> Tensor:
+    """Return a stored moment (n,) as plain AdamW keeps it."""
+    is_first = codes.dtype == torch.int8
+    moment = _Moment(scales.new_empty(len(codes)), signed=is_first)
+    moment.codes = codes
+    moment.scales = scales
+    values = moment.read(slice(0, len(codes)))
+    return values if is_first else values.square_()
+
+
+def encode_moment(values: Tensor, *, is_first: bool) -> tuple[Tensor, Tensor]:
+    """Return the codes and the scales of one of plain AdamW's two moments (n,)."""
+    moment = _Moment(values, signed=is_first)
+    moment.write(slice(0, len(values)), values if is_first else sqrt(values), dither=0.5)
+    return moment.codes, moment.scales
+
+
 class _Moment:
     """A quantized vector. Unsigned values are divisors, so they are never rounded to zero."""
 

@@ -24,7 +24,7 @@ from murmura.swarm.pipeline.stage.best import wire_name
 from murmura.swarm.pipeline.stage.parts import parameter_specs, part_name
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.best import BestStore
-from murmura.swarm.state.best_files import BestPart
+from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
 from murmura.swarm.state.transfer import Fetch, FetchError
 
@@ -47,11 +47,21 @@ async def export_best(
     about = {"validation_loss": best.loss}
     if best.step == pipeline.steps:
         return await export_run(peer, resources, path, options) | about
-    parameters: dict[str, Tensor] = {}
-    for stage in range(pipeline.stages):
-        parameters |= await _best_stage(peer, resources, store, stage, best, _spool_folder(path))
+    parameters = await best_parameters(peer, resources, store, best, _spool_folder(path))
     model = StoredModel(best.step, SpooledTensors(parameters), about)
     return await _write(path, peer.run_spec, model, options)
+
+
+async def best_parameters(
+    peer: PipelinePeer, resources: Resources, store: BestStore, best: Validation, folder: Path
+) -> dict[str, Tensor]:
+    """Gather a retained model. One from before a recut is in one piece. Raises FetchError."""
+    with suppress(CheckpointRefusedError):
+        return dict(await trio.to_thread.run_sync(store.load, BestPart(WHOLE_MODEL, best)))
+    parameters: dict[str, Tensor] = {}
+    for stage in range(peer.settings.stages):
+        parameters |= await _best_stage(peer, resources, store, stage, best, folder)
+    return parameters
 
 
 async def _best_stage(

@@ -23,7 +23,7 @@ MODE: Final = "pipeline"
 def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
     """Reject a requested stage that the run does not have."""
     stages = pipeline_of(run).stages
-    if node_options.stage is not None and node_options.stage >= stages:
+    if node_options.stage is not None and node_options.stage >= stages and not run.recut_hosts:
         raise ValueError(
             f"stage must be 0 to {stages - 1}, not {node_options.stage}: the run {run.name} has {stages} stages"
         )
@@ -84,6 +84,11 @@ def _unused_settings(run: RunSpec) -> UnusedSettings:
         yield "pipeline", ("activations",), "with one stage"
 
 
+def _per_stage(column: str, text: str) -> Metric:
+    name = f"stage_{column.replace('share', 'ratio')}"
+    return Metric(key="stages", column=column, name=name, label=("stage", ""), help=text)
+
+
 INFO: Final = ModeInfo(
     name=MODE,
     summary="a model split into replicated stages; all peers share every optimizer step (SWARM)",
@@ -113,6 +118,9 @@ INFO: Final = ModeInfo(
             label=("stage", ""),
             help="Replicas of a stage; training waits at 0.",
         ),
+        _per_stage("layers", "Layers in a stage."),
+        _per_stage("busy_share", "Share of a step in which a stage's hosts compute."),
+        _per_stage("link_share", "Share of a step in which a stage's busiest link uploads."),
         Metric(key="leading", help="1 while this node leads the run."),
         Metric(key="microbatches_in_flight", help="Microbatches in flight at this node's trainer."),
         Metric(key="microbatches_counted", counts=True, help="Microbatches counted here."),

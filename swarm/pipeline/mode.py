@@ -20,6 +20,7 @@ from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.pipeline.holders import Holders
 from murmura.protocols.pipeline.member import Ledger
+from murmura.protocols.pipeline.performance import PERFORMANCE_SERVICE
 from murmura.protocols.pipeline.restart_messages import Offer
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.term import shown
@@ -27,6 +28,7 @@ from murmura.protocols.pipeline.view import Record, is_of_history
 from murmura.protocols.run.judging import background_of, loss_limits
 from murmura.protocols.schema import encode
 from murmura.protocols.staged_inference.calls import GENERATE_SERVICE
+from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.answers.final import FinalScore
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
@@ -37,15 +39,18 @@ from murmura.swarm.pipeline.export import export_best, export_run
 from murmura.swarm.pipeline.final_validation import FinalValidation
 from murmura.swarm.pipeline.generation import Generation
 from murmura.swarm.pipeline.info import MODE
+from murmura.swarm.pipeline.monitoring import Monitor
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.planning.measure import rating
-from murmura.swarm.pipeline.planning.sizing import checkpoint_bytes, placement_of
+from murmura.swarm.pipeline.planning.recut import capacity_of
+from murmura.swarm.pipeline.planning.sizing import checkpoint_bytes, placement_of, wanted_stage
 from murmura.swarm.pipeline.planning.step_times import StepTimes
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, Journal
 from murmura.swarm.pipeline.recovery.merging import HistoryEndsError
 from murmura.swarm.pipeline.recovery.recorder import Recorder
 from murmura.swarm.pipeline.recovery.restarting import RestartOptions, read_disk
 from murmura.swarm.pipeline.recovery.superseded import Superseded
+from murmura.swarm.pipeline.recutting import StageRecutter, adopt_recut_best
 from murmura.swarm.pipeline.services import (
     JOINED_MICROBATCHES,
     PeerOptions,
@@ -95,6 +100,8 @@ class PipelineMode:
         self._peer: PipelinePeer | None = None
         self._resources: Resources | None = None
         self._generation: Generation | None = None
+        self._monitor: Monitor | None = None
+        self._recutter: StageRecutter | None = None
         self._samples = Samples()
         self._presence = Presence(
             context.host,
@@ -144,9 +151,18 @@ class PipelineMode:
     # --- interface to the node ---
 
     def wire(self) -> Mapping[str, Endpoint]:
-        if self._peer is None or self._generation is None:
+        if not (self._peer and self._generation and self._monitor and self._recutter):
             return {}
-        return {**wire_of(self._peer), GENERATE_SERVICE: self._generation.endpoint}
+        wire = wire_of(self._peer)
+        return {
+            **wire,
+            STATE_SERVICE: self._recutter.beside(wire[STATE_SERVICE]),
+            GENERATE_SERVICE: self._generation.endpoint,
+            PERFORMANCE_SERVICE: self._monitor.endpoint,
+        }
+
+    def recutter(self) -> StageRecutter | None:
+        return self._recutter
 
     def generation(self) -> GenerationClient | None:
         return self._generation.client if self._generation is not None else None
@@ -162,9 +178,9 @@ class PipelineMode:
         # A former member never creates the run again: it resumes from disk, or joins.
         has_checkpoint = restart is not None and restart.found.disk.claims
         founder = not has_checkpoint and await context.founding()
-        stage, fits = placement_of(
-            self._run, node_options.stage, context.fitting_stages, context.rng
-        )
+        await adopt_recut_best(context)
+        wanted = wanted_stage(self._run, context.me, node_options.stage, context.fitting_stages)
+        stage, fits = placement_of(self._run, wanted, context.fitting_stages, context.rng)
         options = PeerOptions(
             founder=founder and not self._begun,  # a restarted service rejoins its own run
             observer=not node_options.host,
@@ -206,6 +222,7 @@ class PipelineMode:
                 cache_bytes=node_options.generate_cache_bytes,
                 folder=context.folder,
             )
+            self._start_monitoring(peer, resources, nursery)
             nursery.start_soon(generation.run)
             nursery.start_soon(self._superseded.run, resources.compute)
             nursery.start_soon(self._prepare_data, peer, generation.client)
@@ -217,7 +234,18 @@ class PipelineMode:
                 await self._go_back()
             finally:
                 self._note_end(peer)
+                self._monitor = self._recutter = None
                 self._peer = self._resources = self._generation = None
+
+    def _start_monitoring(
+        self, peer: PipelinePeer, resources: Resources, nursery: trio.Nursery
+    ) -> None:
+        context = self._context
+        capacity = capacity_of(self._run, context.can_hold) if context.options.host else None
+        self._monitor = Monitor(peer, resources.caller, self._holders, capacity)
+        self._recutter = StageRecutter(context, peer, self._monitor, resources)
+        nursery.start_soon(self._monitor.run)
+        nursery.start_soon(self._recutter.run)
 
     def _note_end(self, peer: PipelinePeer) -> None:
         """Record a lost fork. The service then fails, restarts, and joins the winning history."""
@@ -287,7 +315,9 @@ class PipelineMode:
             peers=len(ledger.view) if ledger is not None else 0,
             waiting_for=self._waiting_for(ledger) if ledger is not None else None,
             resting=peer is not None
-            and (self._waits_to_begin(peer.ledger) or peer.progress.is_advancing),
+            and (
+                self._waits_to_begin(peer.ledger) or peer.progress.is_advancing or peer.ledger.held
+            ),
             diverged=bool(diverged),
             warnings=self._superseded.warnings,
             problems=tuple(
@@ -319,6 +349,8 @@ class PipelineMode:
         }
         if self._generation is not None:
             status |= self._generation.server.status()
+        if self._monitor is not None:
+            status |= self._monitor.status()
         peer = self._peer
         if peer is None or self._resources is None:
             return status
@@ -387,6 +419,8 @@ class PipelineMode:
             return HALTED
         if self._complete and not ledger.leaving:
             return _COMPLETE
+        if ledger.held:
+            return "the owner's recut of the stages"
         peer = self._peer
         if peer is not None and peer.restarting is not None and peer.restarting.mutes_ledger:
             return peer.restarting.core.waiting_because
@@ -570,6 +604,8 @@ class PipelineMode:
         self._record_validation(record)
         self._judge(record)
         self._holders.learned(record)
+        if self._monitor is not None:
+            self._monitor.learned(record)
         self._journal.write(record)
 
     def _is_sample_due(self, record: Record) -> bool:

@@ -75,6 +75,14 @@ class BestStore:
         with self._lock:
             self.history = self.history.until(step)
 
+    def forget_better(self, loss: float, *, until: int) -> None:
+        """Forget the evaluations below `loss` up to a step, whose parameters are gone."""
+        retained = {part.validation for part in self.parts}
+        with self._lock:
+            entries = self.history.entries
+            gone = {e for e in entries if 0 < e.step <= until and e.loss < loss} - retained
+            self.history = replace(self.history, entries=tuple(e for e in entries if e not in gone))
+
     def set_diverged(self, step: int | None) -> None:
         with self._lock:
             self.history = replace(self.history, diverged_at=step)

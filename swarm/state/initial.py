@@ -29,11 +29,11 @@ from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.finite import is_finite
-from murmura.swarm.hosting.module import PARAMETERS, STEP
+from murmura.swarm.hosting.module import STEP
 from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, delete
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
 from murmura.swarm.state.part import Part, PartFacts
+from murmura.swarm.state.portable import read_state
 from murmura.swarm.state.start import (
     FETCHED,
     Files,
@@ -119,7 +119,8 @@ class InitialState:
     ) -> Mapping[str, Tensor]:
         """Return a part's state from disk or from peers, waiting until it is available.
 
-        After an amendment, a run starts from its own parameters and step only.
+        After an amendment, a run starts from its own parameters and step. Only a recut also
+        brings the optimizer state.
 
         Args:
           part: The single file to read. With None, uniquely named tensors may span several files.
@@ -362,21 +363,15 @@ class InitialState:
 
 
 def _amended(start: StartSpec, folder: Path, specs: Mapping[str, TensorSpec]) -> dict[str, Tensor]:
-    """Read a part's parameters from the file that an amendment names. Raises StartMisfitError."""
+    """Read a part's state from the file that an amendment names. Raises StartMisfitError."""
     path = parameters_file(folder, start.sha256)
-    prefix = f"{PARAMETERS}/"
     try:
         with path.open("rb") as raw:
             if hashlib.file_digest(raw, "sha256").hexdigest() != start.sha256:
-                raise StartMisfitError(f"{path} is damaged: delete it, and restart the node")
-        file = TensorReader(path)
-        names = (name for name in specs if name.startswith(prefix))
-        tensors = {name: file.read(name.removeprefix(prefix)) for name in names}
-    except (OSError, SafetensorError) as error:
+                raise ValueError(f"{path} is damaged: delete it, and restart the node")
+        tensors = read_state(TensorReader(path), specs)
+    except (OSError, SafetensorError, ValueError) as error:
         raise StartMisfitError(f"the amendment's parameters cannot be read: {error}") from error
-    for name, tensor in tensors.items():
-        if tensor.shape != specs[name].shape or not is_finite(tensor):
-            raise StartMisfitError(f"the amendment's {name} has the wrong shape or is not finite")
     return tensors | {STEP: torch.tensor(start.step)}
 
 

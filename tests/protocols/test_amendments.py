@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from murmura.node.host.identity import Identity
 from murmura.node.host.identity import verify_signature as verify
-from murmura.protocols.amendments.amendment import CONTINUE, Access, Amendment, Phase
+from murmura.protocols.amendments.amendment import CONTINUE, Access, Amendment, Phase, Recut
 from murmura.protocols.amendments.chain import _CONTEXT, Chain, Links, Signed
 from murmura.protocols.amendments.follower import Follower, Message
 from murmura.protocols.core import Received, Send
@@ -50,6 +50,19 @@ def test_a_phase_changes_the_settings_and_keeps_the_run_id():
     assert run.optimizer.lr_min == pytest.approx(RUN.optimizer.lr_min / 3)
     assert run.run_id == RUN.run_id != run.phase_id
     assert amended(chain, access=Access(banned=(STRANGER.peer_id,))).run == run
+
+
+def test_a_recut_changes_only_a_pipeline_and_must_cover_its_layers():
+    chain = Chain(run_from_plain(PLAIN | {"mode": "pipeline"}))
+    cut = Recut(layers=(2, 1), hosts=((OWNER.peer_id,), (STRANGER.peer_id,)))
+    run = amended(chain, phase=phase(cut=cut)).run
+    assert (run.table.stages, run.table.layers, run.recut_hosts) == (2, (2, 1), cut.hosts)
+    with pytest.raises(RemoteProtocolError, match="add up to"):
+        amended(chain, phase=phase(cut=replace(cut, layers=(2, 2))))
+    with pytest.raises(RemoteProtocolError, match="does not suit"):
+        amended(EMPTY, phase=phase(cut=cut))
+    # Earlier releases refuse the key.
+    assert "cut" not in msgpack.unpackb(link(chain, phase=phase()).body)["phase"]
 
 
 def test_only_a_marked_phase_continues_from_the_last_restart():

@@ -69,7 +69,7 @@ class Gathering:
 
     async def answer(self, incoming: Incoming) -> Answer:
         wanted = decode_untrusted(Wanted, incoming.message)
-        is_shared = self._run.shares_steps and wanted.part in self._parts
+        is_shared = self._run.shares_steps
         async with self._hashing:
             found = await trio.to_thread.run_sync(self._find, wanted) if is_shared else None
             if found is None or self._allowlist.refuses(incoming.peer):
@@ -86,9 +86,10 @@ class Gathering:
 
     async def gather(self, phase: str, step: int, into: Path) -> None:
         """Download the parts that this node lacks, as far as members have them."""
+        parts = await trio.to_thread.run_sync(self._parts, phase)
         async with ComputeThread("gathering") as hashing:
             fetcher = FileFetcher(self._transfers.caller, hashing)
-            for wanted in (Wanted(phase, part, step) for part in self._parts):
+            for wanted in (Wanted(phase, part, step) for part in parts):
                 if await trio.to_thread.run_sync(self._find, wanted):
                     continue
                 for peer in await self._transfers.host.peers():
@@ -113,11 +114,12 @@ class Gathering:
         bytes_max = self._transfers.config.fetch_max_mb * 10**6
         await fetcher.fetch(into / manifest.file, manifest.sha256, [peer], bytes_max=bytes_max)
 
-    @property
-    def _parts(self) -> tuple[str, ...]:
-        return info_of(self._run.mode).checkpoint_parts(self._run)
+    def _parts(self, phase: str) -> tuple[str, ...]:
+        return info_of(self._run.mode).checkpoint_parts(self._store.run_in(phase))
 
     def _find(self, wanted: Wanted) -> Checkpoint | None:
+        if wanted.part not in self._parts(wanted.phase):
+            return None
         folder = self._store.checkpoint_folders().get(wanted.phase)
         stored = scan(folder, self._run.run_id)[0] if folder else []
         key = wanted.part, wanted.step

@@ -9,13 +9,14 @@ from typing import Any, Final, assert_never
 import trio
 
 from murmura.node.amendments.spreading import gathering
+from murmura.node.amendments.spreading.holding import Holding
 from murmura.node.amendments.spreading.phase_files import PhaseFiles
 from murmura.node.amendments.spreading.surveying import Surveying
 from murmura.node.amendments.store import Store
 from murmura.node.host.identity import verify_signature
 from murmura.node.host.logs import DISPLAY
 from murmura.node.participation.participation import Participation
-from murmura.protocols.amendments import standing
+from murmura.protocols.amendments import hold, standing
 from murmura.protocols.amendments.chain import BYTES_MAX, Chain
 from murmura.protocols.amendments.follower import (
     SERVICE,
@@ -78,6 +79,7 @@ class Amendments:
             participation.transfers, participation.allowlist, self._store, self._caller
         )
         self.surveying = Surveying(participation, self._caller)
+        self.holding = Holding(participation, self._caller, lambda: self._core.chain)
 
     def _follower(self, chain: Chain) -> Follower:
         return Follower(
@@ -93,6 +95,7 @@ class Amendments:
                     SERVICE: self._answer,
                     gathering.SERVICE: self.gathering.answer,
                     standing.SERVICE: self.surveying.answer,
+                    hold.SERVICE: self.holding.answer,
                 }
                 await self._endpoints.open({name: Endpoint(fn) for name, fn in answers.items()})
                 self._nursery.start_soon(self._files.offer, self._active)
@@ -102,6 +105,8 @@ class Amendments:
                 while True:
                     peers = tuple(await self._host.peers())
                     self._feed(ContactsFound(trio.current_time(), peers))
+                    if self._core.chain.cut != self._active.cut:  # further steps would be lost
+                        self.holding.hold_here()
                     await trio.sleep(_LOOK_S)
             finally:
                 self._endpoints.close()

@@ -37,6 +37,7 @@ from murmura.node.stored.members import known_members
 from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.amendments.amendment import CONTINUE
 from murmura.protocols.amendments.chain import Chain, Signed
+from murmura.protocols.amendments.hold import permit_statement
 from murmura.protocols.amendments.standing import Standing, Survey
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
@@ -46,7 +47,7 @@ from murmura.protocols.shown import shown
 
 _SILENCE_S: Final = 60.0
 _PEER_OPTIONS: Final = ("allow", "disallow", "ban", "unban")
-_TRAINING_OPTIONS: Final = ("steps", "tokens", "passes", "lr", "data")
+_TRAINING_OPTIONS: Final = ("steps", "tokens", "passes", "lr", "data", "recut")
 
 
 class _Length(click.ParamType[NewLength]):
@@ -99,6 +100,18 @@ class _Rewind(click.ParamType[Rewind]):
     "--rewind", type=_Rewind(), metavar="STEP|best", help="Continue from an earlier checkpoint."
 )
 @click.option(
+    "--recut",
+    is_flag=True,
+    default=None,
+    help="Divide a pipeline's layers among the present members, by their speed and memory.",
+)
+@click.option(
+    "--stages",
+    type=click.IntRange(1, 1024),
+    metavar="N",
+    help="With --recut: the number of stages. [default: one per member, unless all have replicas]",
+)
+@click.option(
     "--allowlist/--no-allowlist",
     default=None,
     help="Restrict the run to its known members, or lift that.",
@@ -143,14 +156,16 @@ def command(
         with ExitStack() as stack:
             if (daemon := _daemon_of(paths)) is None:
                 stack.enter_context(exclusive(paths.lock))
+            me = Identity.load(paths.identity).peer_id
             drafter = Drafter(
                 store=store,
                 chain=chain,
                 daemon=daemon,
-                me=Identity.load(paths.identity).peer_id,
+                me=me,
                 members=_members(store, daemon, given),
                 say=_say,
                 standings=_standings(chain, daemon, given),
+                permit=signer.sign(permit_statement(chain, me)),
             )
             chain = _amend(drafter, _request(given, chain, daemon), signer)
     _show(chain, as_json=as_json)
@@ -188,6 +203,10 @@ def _request(given: dict[str, Any], chain: Chain, daemon: Daemon | None) -> Requ
         raise click.UsageError("pass only one of --steps, --tokens and --passes")
     if "context" in given and "data" not in given:
         raise click.UsageError("--context requires --data")
+    if "stages" in given and "recut" not in given:
+        raise click.UsageError("--stages requires --recut")
+    if "recut" in given and given.keys() & {"rewind", "data", "ban", "disallow"}:
+        raise click.UsageError("apply --rewind, --data, --ban and --disallow before --recut")
     if given.get("data"):
         place = data_on_disk(given["data"], chain.run.data.subset, chain.run.data.train_split)
         given["data"] = str(Path(place).expanduser().absolute())

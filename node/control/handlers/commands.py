@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Any, Final
 
@@ -59,6 +60,7 @@ def command_table(participation: Participation) -> dict[str, Handler]:
         "amended": commands.amended,
         "gather": commands.gather,
         "survey": commands.survey,
+        "recut": commands.recut,
         **generation_commands(participation),
     }
 
@@ -282,6 +284,19 @@ class _Commands:
         """Return the positions of this node and the members, as hex-encoded msgpack."""
         survey = await self._amendments.surveying.survey()
         return {"survey": msgpack.packb(encode(survey)).hex()}
+
+    async def recut(self, params: Params) -> dict[str, Any]:
+        """Hold the run, write its state, and return a new cut as hex-encoded msgpack."""
+        stages = params.get("stages")
+        path = Path(str(params.get("path")))
+        permit = str(params.get("permit"))
+        if not (isinstance(stages, int) and stages >= 0 and path.is_absolute()):
+            raise ControlError("bad-params", "recut needs a number of stages and an absolute path")
+        if not re.fullmatch("[0-9a-f]{128}", permit):
+            raise ControlError("bad-params", "recut needs the owner's signature")
+        holding = self._amendments.holding
+        gathered = await holding.prepare_recut(bytes.fromhex(permit), stages, path)
+        return {"gathered": msgpack.packb(encode(gathered)).hex()}
 
     @property
     def _amendments(self) -> Amendments:

@@ -149,18 +149,42 @@ function peerChip(peer, own) {
   return coloured(make("bdi", { class: classes, title: peer }, short(peer)), peer);
 }
 
+const percent = (share) => `${Math.round(100 * share)}%`;
+
+// The wording is that of node/cli/stages.py.
+function stageFacts(row) {
+  const first = row.first_layer, last = first + row.layers - 1;
+  const facts = [make("p", {}, last > first ? `layers ${first}–${last}` : `layer ${first}`)];
+  const meter = (name, share) => make("label", {}, `${name} ${percent(share)}`, make("progress", { value: share }));
+  if (row.busy_share !== null) facts.push(meter("busy", row.busy_share));
+  if (row.link_share) facts.push(meter("uploading", row.link_share));
+  return facts;
+}
+
+function finding(label, { text, peer_id: peer }) {
+  const named = (part) => (peer ? part.replace(peer.slice(-8), () => short(peer)) : part);
+  const parts = text.split("`").map((part, index) => (index % 2 ? make("code", {}, part) : named(part)));
+  return make("p", { class: "finding" }, make("b", {}, `${label}: `), ...parts);
+}
+
 function stagesMap(section, own) {
   const box = make("div", { class: "stages" });
-  (section.members_by_stage || []).forEach((count, stage) => {
-    const members = (section.members || []).filter((member) => member.stage === stage);
-    const column = make("div", { class: count ? "stage" : "stage empty" }, make("h3", {}, `stage ${stage} · ${count || "no hosts"}`));
-    column.append(...members.map((member) => peerChip(member.peer_id, own)));
+  (section.members_by_stage || []).forEach((_, stage) => {
+    const row = section.stages?.[stage];
+    const members = row?.hosts ?? section.members.filter((member) => member.stage === stage);
+    const count = members.length;
+    const column = make("div", { class: count ? "stage" : "stage empty" }, make("h3", {}, `stage ${stage} · ${count || "no"} ${count === 1 ? "host" : "hosts"}`));
+    column.append(...members.map((member) => peerChip(member.peer_id, own)), ...(row ? stageFacts(row) : []));
+    column.classList.toggle("limiting", count > 0 && section.bottleneck?.stage === stage);
     box.append(column);
   });
   const trainers = (section.members || []).filter((member) => member.stage === null);
   if (trainers.length)
     box.append(make("div", { class: "stage" }, make("h3", {}, "train only"), ...trainers.map((member) => peerChip(member.peer_id, own))));
-  return [box, "Each column is a stage of the model, with the peers that hold it. Outlined: this node."];
+  const map = make("div", {}, box);
+  if (section.bottleneck) map.append(finding("Bottleneck", section.bottleneck));
+  if (section.recut) map.append(finding("Advice", section.recut));
+  return [map, "Each column is a stage of the model, with the peers that hold it. Outlined: this node."];
 }
 
 function ringMap(section, own) {

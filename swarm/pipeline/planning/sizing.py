@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 from murmura.protocols.frames import DTYPE_BYTES
+from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.models import footprint
@@ -27,6 +28,16 @@ def placement_of(
     # A large machine prefers large stages, to leave the small ones to small machines.
     is_sized = pipeline.layers != even_layers(pipeline.model, pipeline.stages)
     return wanted, fitting if is_limited or is_sized else ()
+
+
+def wanted_stage(
+    run: RunSpec, me: PeerID, chosen: int | None, fitting: tuple[int, ...]
+) -> int | None:
+    """Return the stage that a recut has sized for this node, or else its operator's choice."""
+    if not run.recut_hosts:
+        return chosen
+    stage = next((s for s, hosts in enumerate(run.recut_hosts) if me in hosts), chosen)
+    return stage if stage in fitting else None
 
 
 def checkpoint_bytes(run: RunSpec) -> int:

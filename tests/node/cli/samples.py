@@ -106,3 +106,29 @@ STATUS: dict[str, Any] = {
         },
     },
 }
+
+
+SLOW_PEER = f"12D3KooW{'S' * 44}"
+STAGES: dict[str, Any] = {
+    "members_by_stage": [1, 1],
+    "members": [{"peer_id": PEER, "stage": 0}, {"peer_id": SLOW_PEER, "stage": 1}],
+    "stages": [
+        {
+            "stage": stage,
+            "first_layer": 12 * stage,
+            "layers": 12,
+            "busy_share": 0.4,
+            "link_share": 0.9 * stage,
+            "hosts": [{"peer_id": peer}],
+        }
+        for stage, peer in enumerate((PEER, SLOW_PEER))
+    ],
+    "bottleneck": {
+        "kind": "link",
+        "stage": 1,
+        "peer_id": SLOW_PEER,
+        "text": "the link of SSSSSSSS",
+    },
+    "recut": {"text": "use `murmura amend --recut`"},
+}
+"""The keys with which a pipeline describes its stages."""

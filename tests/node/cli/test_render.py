@@ -8,7 +8,7 @@ import pytest
 
 from murmura.node.cli.render import status_lines
 from murmura.protocols.shown import duration
-from tests.node.cli.samples import PEER, STATUS
+from tests.node.cli.samples import PEER, SLOW_PEER, STAGES, STATUS
 
 
 def test_the_first_screen_says_how_training_goes_who_is_here_and_what_is_wrong() -> None:
@@ -35,6 +35,18 @@ def test_a_node_that_trains_says_how_long_how_good_and_with_whom() -> None:
         "training   yes, 1 h 0 min left; step 41 of 120",
         "loss       2.346, validation loss 2.5",
         r"members    attic, cellar\x1b[2J, AAAAAAAA, clock off by -0.7 s",
+    ]
+
+
+def test_a_pipeline_shows_its_stages_and_names_the_slow_member() -> None:
+    report = copy.deepcopy(STATUS)
+    report["services"]["pipeline"] |= STAGES
+    report["network"]["names"] = {SLOW_PEER: "cellar\x1b"}
+    assert list(status_lines(report))[3:7] == [
+        "stage 0    attic: layers 0-11, busy 40%",
+        r"stage 1    cellar\x1b: layers 12-23, busy 40%, uploading 90%",
+        r"bottleneck the link of cellar\x1b",
+        "advice     use `murmura amend --recut`",
     ]
 
 

@@ -119,6 +119,7 @@ def test_what_a_mode_declares_is_in_its_status(mode: str, tmp_path: Path) -> Non
     for metric in MODES[mode].metrics:
         value = section[metric.key]
         values = value if isinstance(value, list) else [value]
+        values = [item[metric.column] for item in values] if metric.column else values
         assert all(item is None or isinstance(item, int | float) for item in values), metric.key
         for item in (item * metric.unit.scale for item in values if item is not None):
             match metric.unit:

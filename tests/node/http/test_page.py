@@ -15,7 +15,7 @@ import trio
 
 from murmura.node.http.access import Access
 from murmura.node.http.app import Shown, build_app
-from tests.node.cli.samples import PEER, STATUS
+from tests.node.cli.samples import PEER, SLOW_PEER, STAGES, STATUS
 from tests.patience import PATIENCE_S
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
@@ -174,6 +174,17 @@ def test_the_swarm_is_drawn_and_fits_the_window(opened: Any, mode: str, width: i
         assert page.inner_text("#figures .figure >> nth=0") == "41 of 120\nstep"
         assert "isolated" in page.inner_text("#problems")
         assert page.evaluate("document.documentElement.scrollWidth") <= width
+        assert page.errors == []
+
+
+def test_the_stages_show_their_load_and_the_bottleneck(opened: Any) -> None:
+    status = status_of("pipeline")
+    status["services"]["pipeline"] |= STAGES
+    status["network"]["names"] = {SLOW_PEER: MARKUP}
+    with served(status) as port:
+        page = opened(f"http://127.0.0.1:{port}/")
+        assert "uploading 90%" in page.inner_text(".stage.limiting")
+        assert page.inner_text(".finding >> nth=0") == f"Bottleneck: the link of {MARKUP}"
         assert page.errors == []
 
 

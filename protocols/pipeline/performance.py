@@ -1,0 +1,59 @@
+"""What a node reports about its speed and memory. The request of the service is empty.
+
+Reports cannot be verified. They decide only what `murmura status` shows, and what a recut proposes.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated, Final
+
+from murmura.protocols.schema import Natural, Range
+from murmura.protocols.untrusted import decoder_of
+
+PERFORMANCE_SERVICE: Final = "performance"
+SPEED_MIN: Final = 1e-9
+SPEED_MAX: Final = 1e9
+
+Share = Annotated[float, Range(0.0, 1.0)]
+Layers = Annotated[int, Range(0, 1024)]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Capacity:
+    """The most layers that a node can hold, by the position of its stage."""
+
+    first: Layers
+    middle: Layers
+    last: Layers
+    only: Layers
+
+    def at(self, *, is_first: bool, is_last: bool) -> int:
+        if is_first:
+            return self.only if is_last else self.first
+        return self.last if is_last else self.middle
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Timing:
+    """A host's work in recent steps."""
+
+    layers_per_second: Annotated[float, Range(SPEED_MIN, SPEED_MAX)]
+    """Both passes of one microbatch through one layer, per second of computation."""
+    busy_share: Share
+    link_share: Share
+    """The shares of a step in which it computes, and in which it uploads to adjacent stages."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Performance:
+    stage: Annotated[int, Range(0, 1023)] | None = None
+    step: Natural | None = None
+    """The stage whose complete state it has loaded, and the step of that state."""
+    capacity: Capacity | None = None
+    """None if it hosts nothing, or is leaving."""
+    timing: Timing | None = None
+    """None until it has worked on a step."""
+
+
+performance_untrusted = decoder_of(Performance)

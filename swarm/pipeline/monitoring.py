@@ -1,0 +1,193 @@
+"""Exchanges performance reports between members, and derives the status of the stages from them."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, Final
+
+import trio
+
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.holders import Holders
+from murmura.protocols.pipeline.performance import (
+    PERFORMANCE_SERVICE,
+    Capacity,
+    Performance,
+    Timing,
+    performance_untrusted,
+)
+from murmura.protocols.pipeline.view import Record
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.pipeline.peer import PipelinePeer
+from murmura.swarm.pipeline.planning.bottleneck import (
+    Bottleneck,
+    bottleneck_of,
+    busy_share,
+    can_recut,
+    missing_host,
+)
+from murmura.swarm.pipeline.planning.load import stage_costs
+from murmura.swarm.pipeline.planning.recut import paying_cut
+from murmura.swarm.pipeline.stage.throughput import StepMeter
+from murmura.swarm.pipeline.transfer.shapes import stage_cut
+
+_ASKED_MAX: Final = 64
+_CALL_S: Final = 15.0
+_SPREAD_S: Final = 1.0
+"""The time in which the other members learn of a record."""
+_REST_S_PER_MEMBER: Final = 1.0
+_LIMITS: Final = Limits(header_bytes_max=1024, body_bytes_max=0, tensors_max=0)
+
+
+class Monitor:
+    """One peer's knowledge of all hosts' performance. It sends nothing while the run is idle.
+
+    Args:
+      capacity: None on a node that hosts nothing.
+    """
+
+    def __init__(
+        self, peer: PipelinePeer, caller: Caller, holders: Holders, capacity: Capacity | None
+    ) -> None:
+        self.endpoint = Endpoint(self._answer, lambda sender: _LIMITS)
+        self._peer = peer
+        self._run = peer.run_spec
+        self._caller = caller
+        self._holders = holders
+        self._capacity = capacity
+        self._costs = stage_costs(self._run)
+        self._meter = StepMeter()
+        self._reports: dict[PeerID, Performance] = {}
+        self._suggestion: dict[str, Any] | None = None
+        self._changed = trio.Event()
+
+    # --- reports ---
+
+    def learned(self, record: Record) -> None:
+        if record.commits_step:
+            host = self._peer.host
+            self._meter.end_step(
+                time.perf_counter(),
+                host.pace.take_totals() if host else None,
+                cost=self._costs[host.stage.stage] if host else 0.0,
+                sending_s=self._peer.direct_transfer.sending_seconds,
+            )
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Ask the members after each record, at about one call a second, until cancelled."""
+        while True:
+            await self._changed.wait()
+            self._changed = trio.Event()
+            await trio.sleep(_SPREAD_S)
+            members = list(self._peer.ledger.view)[:_ASKED_MAX]
+            reports = self._reports | await self.ask(members)
+            self._reports = {peer: reports[peer] for peer in members if peer in reports}
+            self._suggestion = self._suggest()
+            await trio.sleep(_REST_S_PER_MEMBER * len(members))
+
+    async def ask(self, peers: Collection[PeerID]) -> dict[PeerID, Performance]:
+        """Return this node's report, and those of the peers that answer."""
+        reports = {self._peer.me: self._own()}
+
+        async def ask_one(peer: PeerID) -> None:
+            with suppress(*CALL_FAILURES):
+                answer = await self._caller.call(peer, PERFORMANCE_SERVICE, {}, deadline_s=_CALL_S)
+                with self._caller.guard.blaming(peer):
+                    reports[peer] = performance_untrusted(answer.message)
+
+        async with trio.open_nursery() as nursery:
+            for peer in sorted({*peers} - {self._peer.me}):
+                nursery.start_soon(ask_one, peer)
+        return reports
+
+    async def _answer(self, incoming: Incoming) -> Answer:
+        return Answer(encode(self._own()))
+
+    def _own(self) -> Performance:
+        capacity = None if self._peer.draining else self._capacity
+        report = Performance(capacity=capacity, timing=self._meter.timing)
+        hosted = self._peer.state.complete
+        return replace(report, stage=hosted.stage, step=hosted.version) if hosted else report
+
+    def _suggest(self) -> dict[str, Any] | None:
+        record = self._peer.ledger.record
+        step_s = self._meter.step_s
+        if not (can_recut(self._run) and record and step_s):
+            return None
+        if len(self._reports) < len(record.members):
+            return None
+        steps_left = self._run.training.steps - record.step
+        found = paying_cut(self._run, self._reports, step_s=step_s, steps_left=steps_left)
+        if found is None:
+            return None
+        cut, speedup = found
+        text = (
+            f"stages of {' + '.join(map(str, cut.layers))} layers would be about {speedup:.1f}x as"
+            " fast; the owner can apply that with `murmura amend --recut`"
+        )
+        return {"layers": list(cut.layers), "speedup": round(speedup, 2), "text": text}
+
+    # --- status ---
+
+    def status(self) -> dict[str, Any]:
+        """Return the keys of the status section that describe the stages."""
+        ledger = self._peer.ledger
+        silent = ledger.silent(trio.current_time())
+        hosts = [
+            [member.peer for member in ledger.view.replicas(stage) if member.peer not in silent]
+            for stage in range(len(self._costs))
+        ]
+        known = {peer: report.timing for peer, report in self._reports.items() if report.timing}
+        timings = [{peer: known[peer] for peer in peers if peer in known} for peers in hosts]
+        missing = limit = None
+        if ledger.record is not None and ledger.record.step < self._run.training.steps:
+            missing = self._missing(ledger.record, silent)
+            limit = missing or bottleneck_of(self._run, timings)
+        return {
+            "stages": [self._stage_row(s, peers, timings[s]) for s, peers in enumerate(hosts)],
+            "bottleneck": _bottleneck_row(limit) if limit else None,
+            "recut": self._suggestion if limit and not missing else None,
+        }
+
+    def _missing(self, record: Record, silent: Collection[PeerID]) -> Bottleneck | None:
+        lost = self._holders.lost(record.view, silent)
+        has_begun = record.step > self._run.first_step
+        for stage in range(len(self._costs)):
+            if stage in lost or all(m.peer in silent for m in record.view.replicas(stage)):
+                holder = min(lost.get(stage, ()), default=None)
+                return missing_host(self._run, stage, holder, has_begun=has_begun)
+        return None
+
+    def _stage_row(
+        self, stage: int, hosts: Collection[PeerID], timings: Mapping[PeerID, Timing]
+    ) -> dict[str, Any]:
+        layers = stage_cut(self._run, stage).layers
+        return {
+            "stage": stage,
+            "first_layer": layers.start,
+            "layers": len(layers),
+            "busy_share": busy_share(timings) if timings else None,
+            "link_share": max((timing.link_share for timing in timings.values()), default=None),
+            "hosts": [_host_row(peer, timings.get(peer)) for peer in hosts],
+        }
+
+
+def _host_row(peer: PeerID, timing: Timing | None) -> dict[str, Any]:
+    return {
+        "peer_id": str(peer),
+        "busy_share": timing and timing.busy_share,
+        "link_share": timing and timing.link_share,
+        "layers_per_second": timing and timing.layers_per_second,
+    }
+
+
+def _bottleneck_row(limit: Bottleneck) -> dict[str, Any]:
+    peer = str(limit.peer) if limit.peer else None
+    return {"kind": limit.kind, "stage": limit.stage, "peer_id": peer, "text": limit.text}

@@ -1,0 +1,228 @@
+"""A peer's part in `murmura amend --recut`: it holds the run, and serves or gathers its state."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import trio
+from safetensors import SafetensorError
+from torch import Tensor
+
+from murmura.protocols.amendments.amendment import Recut
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.performance import Performance
+from murmura.protocols.state_calls import StateCall
+from murmura.protocols.untrusted import decode_untrusted
+from murmura.swarm.calls import Answer, Incoming
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.export.single_file import write_tensors
+from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.mode import NotReadyError, RunContext
+from murmura.swarm.pipeline.export import best_parameters
+from murmura.swarm.pipeline.monitoring import Monitor
+from murmura.swarm.pipeline.peer import PipelinePeer
+from murmura.swarm.pipeline.planning.recut import best_cut, present_cut
+from murmura.swarm.pipeline.stage.parts import parameter_specs, part_name
+from murmura.swarm.recutting import Gathered
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.part import Part
+from murmura.swarm.state.portable import (
+    adopt_best,
+    best_tensors,
+    is_usable,
+    parameters_in,
+    portable_specs,
+    portable_state,
+)
+from murmura.swarm.state.start import parameters_file
+from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots
+
+log = logging.getLogger(__name__)
+
+_PREFIX: Final = "portable/"
+"""Of a stage's name in the `state` service."""
+
+
+async def adopt_recut_best(context: RunContext) -> None:
+    """Take over the best model from the recut that the run starts from, if there is one."""
+    run = context.run
+    if not run.recut_hosts or run.start is None:
+        return
+    path = parameters_file(context.folder, run.start.sha256)
+    adopt = partial(adopt_best, only_known=run.continues)
+    try:
+        await trio.to_thread.run_sync(adopt, path, run.start.step, context.checkpoints.best)
+    except (OSError, SafetensorError) as error:
+        log.warning("the best model before the recut is unreadable: %s", error)
+    await context.checkpoints.save_best()
+
+
+class StageRecutter:
+    """Implements `swarm.recutting.Recutter` for one peer."""
+
+    def __init__(
+        self, context: RunContext, peer: PipelinePeer, monitor: Monitor, resources: Resources
+    ) -> None:
+        self._context = context
+        self._run = context.run
+        self._peer = peer
+        self._monitor = monitor
+        self._resources = resources
+        self._hold = trio.CancelScope()
+        self._snapshots = Snapshots(
+            self._part, resources.compute, resources.codec, folder=context.folder
+        )
+
+    # --- on every member ---
+
+    async def run(self) -> None:
+        """End holds when they expire, until cancelled."""
+        while True:
+            with self._hold:
+                await trio.sleep_forever()
+            self._hold = trio.CancelScope()
+            self._peer.ledger.hold(held=False)
+
+    def hold(self, seconds: float) -> bool:
+        ledger = self._peer.ledger
+        ledger.hold(held=seconds > 0)
+        self._hold.deadline = trio.current_time() + seconds
+        hosted = self._peer.state.complete
+        is_applying = ledger.synced and hosted is not None and hosted.version < self._step
+        return ledger.lacks_majority or not (ledger.is_committing or is_applying)
+
+    def beside(self, state: Endpoint) -> Endpoint:
+        """Add the stage's portable state to the `state` service."""
+
+        async def answer(incoming: Incoming) -> Answer:
+            is_ours = decode_untrusted(StateCall, incoming.message).part.startswith(_PREFIX)
+            return await (self._snapshots.answer if is_ours else state.answer)(incoming)
+
+        return Endpoint(answer, state.limits_for)
+
+    def _part(self, name: str) -> Part | None:
+        hosted = self._peer.state.complete
+        if (
+            hosted is None
+            or name != _PREFIX + part_name(hosted.stage)
+            or not self._peer.ledger.held
+        ):
+            return None
+        return Part(
+            name,
+            hosted.version,
+            snapshot=lambda: (hosted.version, portable_state(hosted.snapshot())),
+            load=lambda tensors: None,
+        )
+
+    @property
+    def _step(self) -> int:
+        record = self._peer.ledger.record
+        return record.step if record is not None else 0
+
+    # --- on the owner's node ---
+
+    async def propose(self, stages: int) -> Recut:
+        reports = await self._candidates()
+        try:
+            cut = best_cut(self._run, reports, stages)
+            check = model_kind(self._run.model).check_stages
+            await trio.to_thread.run_sync(check, self._run.data, len(cut.layers), cut.layers)
+        except (ValueError, DataError) as error:
+            raise NotReadyError(str(error)) from error
+        placed = {peer: reports[peer] for hosts in cut.hosts for peer in hosts}
+        if cut == present_cut(self._run, placed):
+            raise NotReadyError("its stages suit the members already")
+        return cut
+
+    async def _candidates(self) -> dict[PeerID, Performance]:
+        """A run that lacks a stage may be unable to admit peers, so then all connected ones count."""
+        connected = {p for p in await self._context.host.peers() if not self._context.excludes(p)}
+        members = {p for p in self._peer.ledger.view if not self._context.excludes(p)}
+        reports = await self._monitor.ask(members)
+        if silent := sorted((members & connected) - reports.keys()):
+            raise NotReadyError(
+                f"member {silent[0].short} does not answer, or has an earlier release: try again,"
+                " or update or stop that node"
+            )
+        if not all(present_cut(self._run, reports).hosts):
+            reports |= await self._monitor.ask(connected - members)
+        return reports
+
+    async def gather(self, cut: Recut, path: Path) -> Gathered:
+        reached = self._step
+        if self._peer.ledger.record is not None and await self._copy_start(reached, path):
+            gathered = Gathered(cut, reached)
+        else:
+            step, state, warnings = await self._newest_state(reached)
+            try:
+                state |= await self._best(step, state)
+            except FetchError as error:
+                log.warning("the best model was not gathered: %s", error)
+                warnings.append("The best model so far lacks a stage, so a later one replaces it.")
+            await trio.to_thread.run_sync(write_tensors, path, state, {"step": step})
+            gathered = Gathered(cut, step, tuple(warnings))
+        if self._step != reached:
+            raise NotReadyError("its leader did not pause training: try again")
+        return gathered
+
+    async def _copy_start(self, step: int, path: Path) -> bool:
+        """Return whether the run is still at a start that this node has."""
+        if (start := self._run.start) is None:
+            return step == 0
+        file = trio.Path(parameters_file(self._context.folder, start.sha256))
+        if step != start.step or not await file.exists():
+            return False
+        await trio.to_thread.run_sync(shutil.copyfile, file, path)
+        return True
+
+    async def _newest_state(self, step: int) -> tuple[int, dict[str, Tensor], list[str]]:
+        view = self._peer.ledger.view
+        reports = await self._monitor.ask(list(view))
+        state: dict[str, Tensor] = {}
+        for stage in range(self._peer.settings.stages):
+            replicas = (member.peer for member in view.replicas(stage))
+            hosts = [peer for peer in replicas if peer in reports and reports[peer].stage == stage]
+            if not hosts:
+                raise NotReadyError(f"no running member has stage {stage}")
+            state |= await self._from_hosts(hosts, stage, step)
+        return step, state, []
+
+    async def _from_hosts(self, hosts: list[PeerID], stage: int, step: int) -> Mapping[str, Tensor]:
+        resources = self._resources
+        name = _PREFIX + part_name(stage)
+        if (own := self._part(name)) is not None and own.version == step:
+            return (await resources.compute.run_own(own.snapshot))[1]
+        fetch = Fetch(
+            resources.caller,
+            resources.codec,
+            portable_specs(await resources.compute.run_own(parameter_specs, self._run, stage)),
+            part=name,
+            version=step,
+            folder=self._context.folder,
+            wait_s=self._peer.settings.work_s_max,
+        )
+        try:
+            fetched = await fetch.run([peer for peer in hosts if peer != self._peer.me])
+        except FetchError as error:
+            raise NotReadyError(f"stage {stage} could not be fetched: {error}") from error
+        if not await trio.to_thread.run_sync(is_usable, fetched.tensors):
+            raise NotReadyError(f"member {fetched.donor.short} sent an invalid state")
+        return fetched.tensors
+
+    async def _best(self, step: int, state: Mapping[str, Tensor]) -> dict[str, Tensor]:
+        """Raises FetchError."""
+        store = self._context.checkpoints.best
+        if (best := store.history.until(step).best) is None:
+            return {}
+        if best.step == step:
+            return best_tensors(best, parameters_in(state))
+        folder = self._context.folder
+        parameters = await best_parameters(self._peer, self._resources, store, best, folder)
+        return best_tensors(best, parameters)
