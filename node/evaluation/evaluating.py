@@ -1,4 +1,4 @@
-"""Evaluate an export before and after tuning, and gather the results as plain data. Loads torch."""
+"""Evaluate a model before and after tuning, and gather the results as plain data. Loads torch."""
 
 from __future__ import annotations
 
@@ -6,19 +6,23 @@ import gc
 import math
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.node.errors import ConfigError
+from murmura.node.amendments.stored_run import stored_run
+from murmura.node.errors import ConfigError, ControlError
 from murmura.node.evaluation import models
 from murmura.node.evaluation.rows import Rows, file_rows, run_rows
 from murmura.node.evaluation.scoring import Results, Selection, measure, measure_routed, select
+from murmura.node.evaluation.staged_model import StagedModel
+from murmura.node.evaluation.staged_scoring import StagedScorer
 from murmura.node.host.paths import Paths
 from murmura.node.results.exported import Export, open_export
-from murmura.node.run.last_run import last_data_of
+from murmura.node.results.stages import open_stages
+from murmura.node.run.last_run import last_data_of, last_run_of
 from murmura.node.serving.source import is_from_run
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import LocalFiles
@@ -27,6 +31,7 @@ from murmura.swarm.answers.questions import Question
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.learner.preview import last_question
+from murmura.swarm.model_files.folder import has_weights
 
 _LOSS_MAX: Final = 700.0
 """The perplexity of a higher loss is not a finite float."""
@@ -70,9 +75,7 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
 
     base = models.base_of(tuned.path, model, run) if request.before else None
     after = results("evaluating after tuning" if base else "evaluating", tuned)
-    questions = {
-        q.start: _question_text(model, q) for part in chosen.values() for q in part.questions
-    }
+    questions = _question_texts(model, chosen)
     about = _about(tuned, after)
     unit = model.unit
     before = None
@@ -90,6 +93,43 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
     return about | _report(rows, chosen, questions, after, before) | {"loss_unit": unit}
 
 
+def evaluate_stages(paths: Paths, request: Request, display: Display) -> dict[str, Any] | None:
+    """Like `evaluate`, through the stages of this node's pipeline. None if that is not possible."""
+    with ExitStack() as stack:
+        try:
+            stages = open_stages(paths)
+            if stages is None or not stages.run.model.has_tokenizer:
+                return None
+            model = StagedModel.of(stages, stack.enter_context(stages.holding()))
+        except ControlError as error:
+            display.say(
+                f"The stages cannot evaluate, so this needs the whole model: {error.reason}"
+            )
+            return None
+        model = models.with_chat_format(model, trusted=request.trust_template)
+        return _evaluate_staged(model, paths, request, display)
+
+
+def _evaluate_staged(
+    model: StagedModel, paths: Paths, request: Request, display: Display
+) -> dict[str, Any]:
+    display.say("Evaluating through the run's stages, whose hosts can read the rows")
+    run = stored_run(paths, last_run_of(paths))
+    rows = _rows(model, run, paths, request.files, display.say)
+    chosen = _choose(rows, model, request)
+
+    def results(label: str, scored: StagedModel) -> dict[str, Results]:
+        with display.progress(label, sum(map(len, chosen.values()))) as advance:
+            scorer = StagedScorer(scored, request.batch, advance)
+            return {name: scorer.measure(part) for name, part in chosen.items()}
+
+    has_base = request.before and has_weights(model.folder)
+    after = results("evaluating after tuning" if has_base else "evaluating", model)
+    before = results("evaluating before tuning", replace(model, step=None)) if has_base else None
+    report = _report(rows, chosen, _question_texts(model, chosen), after, before)
+    return {"run": model.run, "step": model.step, **report, "loss_unit": model.unit}
+
+
 def _open(path: Path, paths: Paths, request: Request) -> Export:
     export = open_export(path, request.device, request.expert)
     if export.model.folder is None:
@@ -98,7 +138,7 @@ def _open(path: Path, paths: Paths, request: Request) -> Export:
     return replace(export, model=models.with_chat_format(export.model, trusted=trusted))
 
 
-def _choose(rows: Rows, model: models.Model, request: Request) -> dict[str, Selection]:
+def _choose(rows: Rows, model: models.AnyModel, request: Request) -> dict[str, Selection]:
     selections = {
         name: select(rows, split, model, limit=request.limit, tokens_max=request.tokens_max)
         for name, split in rows.splits.items()
@@ -117,7 +157,7 @@ def _about(export: Export, results: Mapping[str, Results]) -> dict[str, Any]:
 
 
 def _rows(
-    model: models.Model,
+    model: models.AnyModel,
     run: RunSpec | None,
     paths: Paths,
     files: LocalFiles | None,
@@ -149,7 +189,11 @@ def _rows(
         raise
 
 
-def _question_text(model: models.Model, question: Question) -> str:
+def _question_texts(model: models.AnyModel, chosen: Mapping[str, Selection]) -> dict[int, str]:
+    return {q.start: _question_text(model, q) for part in chosen.values() for q in part.questions}
+
+
+def _question_text(model: models.AnyModel, question: Question) -> str:
     assert model.chat is not None
     return last_question(question.prompt_text, model.chat).strip()
 

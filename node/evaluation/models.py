@@ -5,10 +5,11 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeAlias
+from typing import Any, TypeAlias, TypeVar
 
 from murmura.node.amendments.stored_run import stored_run
 from murmura.node.evaluation.rows import Tokenizing
+from murmura.node.evaluation.staged_model import StagedModel
 from murmura.node.host.paths import Paths
 from murmura.node.run.model import open_model
 from murmura.protocols.ids import RunID
@@ -25,10 +26,12 @@ from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG
 from murmura.swarm.huggingface.stopping import answer_ends
 from murmura.swarm.huggingface.text_model import TokenTextModel
 from murmura.swarm.inference.text_model import TextModel
-from murmura.swarm.model_files.folder import ABOUT, has_weights, read_json
+from murmura.swarm.model_files.folder import ABOUT, read_json, weight_files
 from murmura.swarm.tokenizers.loading import Vocabulary, load_tokenizer
 
 Model: TypeAlias = TextModel | TokenTextModel
+AnyModel: TypeAlias = Model | StagedModel
+_Tokenized = TypeVar("_Tokenized", TokenTextModel, StagedModel)
 
 
 def run_of(export: Path, paths: Paths) -> RunSpec | None:
@@ -50,7 +53,7 @@ def base_of(export: Path, model: Model, run: RunSpec | None) -> Path | None:
         return model.folder
     if run is not None and (base := run.model.directory):
         with suppress(DataError, OSError):
-            if has_weights(folder := Path(base.folder), base.files):
+            if weight_files(folder := Path(base.folder), base.files):
                 return folder
     return None
 
@@ -62,14 +65,14 @@ def open_base(folder: Path, stops: tuple[int, ...]) -> TokenTextModel:
     return replace(model, stops=(*model.stops, *stops))
 
 
-def with_chat_format(model: TokenTextModel, *, trusted: bool) -> TokenTextModel:
+def with_chat_format(model: _Tokenized, *, trusted: bool) -> _Tokenized:
     """Give a model that has no format from a run the one that `murmura new` would choose.
 
     Args:
       trusted: its own chat template may be executed. If it must be and may not, it gets no format.
     """
     assert model.folder is not None
-    tokenizer = load_tokenizer(model.folder)
+    tokenizer: Any = load_tokenizer(model.folder)
     if model.chat is not None or (tokenizer.chat_template and not trusted):
         return model
     chat: ChatFormat | None = None
@@ -82,7 +85,7 @@ def with_chat_format(model: TokenTextModel, *, trusted: bool) -> TokenTextModel:
     return replace(model, chat=chat, stops=(*model.stops, *answer_ends(tokenizer, chat)))
 
 
-def tokenizing_of(model: Model, run: RunSpec | None) -> Tokenizing:
+def tokenizing_of(model: AnyModel, run: RunSpec | None) -> Tokenizing:
     """Documents are split as in the run, so that its pieces are recognized. Raises DataError."""
     if model.folder is None:
         size = model.context

@@ -10,7 +10,7 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
-from murmura.node.evaluation.models import Model
+from murmura.node.evaluation.models import AnyModel, Model
 from murmura.node.evaluation.rows import Rows
 from murmura.swarm.answers.asking import ask_together, batches_of
 from murmura.swarm.answers.questions import Question, conversations, questions_in, shuffled
@@ -49,7 +49,9 @@ class Results:
     """The router's choice for each question, and then for each passage."""
 
 
-def select(rows: Rows, split: Sequences, model: Model, *, limit: int, tokens_max: int) -> Selection:
+def select(
+    rows: Rows, split: Sequences, model: AnyModel, *, limit: int, tokens_max: int
+) -> Selection:
     """Take at most `limit` conversations and passages. The same data always gives the same sample.
 
     Args:
@@ -80,7 +82,7 @@ def measure(model: Model, chosen: Selection, batch: int, advance: Callable[[int]
     nats = 0.0
     tokens = 0
     for passages in _text_batches(chosen.texts, batch):
-        windows = [window for passage in passages for window in _windows(passage, model.context)]
+        windows = [window for passage in passages for window in windows_of(passage, model.context)]
         if windows:
             nats += _total_loss(model.module, windows)
             tokens += sum(token >= 0 for window in windows for token in window[1:])
@@ -118,7 +120,7 @@ def _text_batches(texts: Sequence[list[int]], rows: int) -> Iterator[Sequence[li
     return (texts[start : start + size] for start in range(0, len(texts), size))
 
 
-def _windows(tokens: list[int], context: int) -> Iterator[list[int]]:
+def windows_of(tokens: list[int], context: int) -> Iterator[list[int]]:
     """Each window starts with the last token of the previous one, so all but the first are predicted."""
     return (tokens[start : start + context + 1] for start in range(0, len(tokens) - 1, context))
 

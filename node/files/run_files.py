@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -52,6 +53,7 @@ _AGAIN_S: Final = 2.0
 _RESTORE_S: Final = 15.0
 _PATIENCE_S: Final = 5.0
 """Members that have just started are still reading the files that they will serve."""
+_ADVANCING_S: Final = 120.0
 _DONORS_MAX: Final = 16
 _WHAT_HELPS: Final = {
     "model": "pass a local copy with --model DIR",
@@ -85,6 +87,8 @@ class RunFiles:
     ) -> None:
         self.problem = ""
         """Why a file is still missing."""
+        self.completion = ""
+        """The progress of `fetch_all_weights`."""
         self.end = end
         self._transfers = transfers
         self.run = run
@@ -92,6 +96,7 @@ class RunFiles:
         self._folder = transfers.membership.folder
         self._text = text_from_members(run, options_of(transfers.config), self._folder)
         self._left_bytes = 0
+        self._advanced_s = -math.inf
         self._fetched: set[Path] = set()
         self._is_restoring = False
         """Training continues meanwhile, so nothing is reported as missing."""
@@ -150,6 +155,7 @@ class RunFiles:
                 await self._get(fetcher, self._text, data.sha256, "text", bytes_max=data.bytes_max)
                 log.info("fetched the run's text from members")
         self._told("has all files of the run")
+        self._advanced_s = -math.inf
         self.problem = ""
 
     async def fetch_stage(self, cut: Cut) -> None:
@@ -164,21 +170,36 @@ class RunFiles:
                 await self._retry("model", fetch)
             finally:
                 self.problem = ""
+                self._advanced_s = -math.inf
+            self._told("loading the weights of its stage")
 
     async def fetch_all_weights(self) -> None:
         """Complete a pipeline's base model, to merge adapters into it. Raises DataError, OSError."""
         if self._sparse is not None:
             try:
                 donors = await self._transfers.shuffled_peers()
-                await self._sparse.complete(donors, lambda done, total: None)
+                await self._sparse.complete(donors, self._note_completion)
             except FetchError as error:
                 raise DataError(
                     f"no member serves the rest of the base model ({error}): {self._advice('model')}"
                 ) from error
+            finally:
+                self.completion = ""
+
+    def _note_completion(self, done: int, total: int) -> None:
+        self.completion = (
+            f"an export is downloading the rest of the base model: {done / 1e6:,.0f} of"
+            f" {total / 1e6:,.0f} MB"
+        )
 
     async def _complete(self, donors: Sequence[PeerID]) -> None:
         assert self._sparse is not None
         await self._sparse.complete(donors, partial(self._progress, "model"))
+
+    @property
+    def is_downloading(self) -> bool:
+        """Whether training waits for a download that advances."""
+        return not self._is_restoring and trio.current_time() < self._advanced_s + _ADVANCING_S
 
     @property
     def is_partial(self) -> bool:
@@ -292,7 +313,8 @@ class RunFiles:
         self._left_bytes -= (await trio.Path(path).stat()).st_size
 
     def _progress(self, what: str, done: int, total: int) -> None:
-        self.problem = ""  # a member serves it now
+        self.problem = ""  # it is being served now
+        self._advanced_s = trio.current_time()
         self._told(f"downloading the run's {what}: {done / 1e6:,.1f} of {total / 1e6:,.1f} MB")
 
     def _advice(self, what: str) -> str:

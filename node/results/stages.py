@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+import threading
+from array import array
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from torch import Tensor
 
@@ -17,7 +19,7 @@ from murmura.node.host.paths import Paths
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.spec import run_from_plain
-from murmura.protocols.staged_inference.calls import CHUNK_TOKENS
+from murmura.protocols.staged_inference.calls import CHUNK_TOKENS, IDLE_S
 from murmura.swarm.inference.source import Source
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.staged_inference.client import Prediction
@@ -36,6 +38,24 @@ class Stages:
 
     def session(self) -> StageSession:
         return StageSession(self.paths, self.vocabulary)
+
+    @contextmanager
+    def holding(self) -> Iterator[int]:
+        """Have the stages keep their present weights while training continues, and yield their step."""
+        ended = threading.Event()
+
+        def renew() -> None:
+            while not ended.wait(IDLE_S / 4):
+                session.renew()
+
+        with closing(self.session()) as session:
+            session.losses([0, 0])
+            assert session.step is not None
+            threading.Thread(target=renew, daemon=True).start()
+            try:
+                yield session.step
+            finally:
+                ended.set()
 
     def source(self) -> Source:
         run = self.run
@@ -68,34 +88,64 @@ def open_stages(paths: Paths) -> Stages | None:
 
 
 class StageSession:
-    """One sequence, cached by the stages. An exhausted quota is a ControlError with the code `busy`."""
+    """One sequence, cached by the stages. An exhausted quota is a ControlError with the code `busy`.
 
-    def __init__(self, paths: Paths, vocabulary: int) -> None:
+    Args:
+      step: insist on these weights; see `Stages.holding`.
+      untuned: use the pretrained model.
+    """
+
+    def __init__(
+        self, paths: Paths, vocabulary: int, *, step: int | None = None, untuned: bool = False
+    ) -> None:
         self.step: int | None = None
         """The step of the weights that computed the last logits."""
         self._vocabulary = vocabulary
+        self._paths = paths
+        self._wanted_step = step
         with ExitStack() as stack:
             self._control = stack.enter_context(open_control(paths))
-            self._number = self._control.call("session_open", timeout_s=_SILENCE_S)
-            stack.callback(self._release, paths)
+            self._number = self._control.call(
+                "session_open", timeout_s=_SILENCE_S, step=step, untuned=untuned
+            )
+            stack.callback(self._notify, "session_close")
             self._cleanup = stack.pop_all()
 
     def feed(self, tokens: Sequence[int]) -> Tensor:
         """Append tokens and return the logits of the next one, (vocabulary,)."""
         for start in range(0, max(1, len(tokens)), CHUNK_TOKENS):
-            chunk = " ".join(map(str, tokens[start : start + CHUNK_TOKENS]))
-            reply = self._control.call_patiently(
-                "session_feed", silence_s=_SILENCE_S, session=self._number, tokens=chunk
-            )
-        prediction = Prediction(**reply)
-        self.step = prediction.step
-        return prediction.dense(self._vocabulary)
+            reply = self._send("session_feed", tokens[start : start + CHUNK_TOKENS])
+        return Prediction(**reply).dense(self._vocabulary)
+
+    def losses(self, tokens: Sequence[int]) -> list[float]:
+        """Return the cross entropy of each token but the first. The session must be new."""
+        nats = array("f")
+        for start in range(0, len(tokens) - 1, CHUNK_TOKENS):
+            reply = self._send("session_score", tokens[start : start + CHUNK_TOKENS + 1])
+            nats.frombytes(reply["nats"])
+        return nats.tolist()
+
+    def renew(self) -> None:
+        """Postpone the expiry. Never raises, and may be called from any thread."""
+        self._notify("session_renew")
 
     def close(self) -> None:
         """Free the caches. Never raises: they also expire."""
         self._cleanup.close()
 
-    def _release(self, paths: Paths) -> None:
+    def _send(self, method: str, tokens: Sequence[int]) -> Any:
+        reply = self._control.call_patiently(
+            method, silence_s=_SILENCE_S, session=self._number, tokens=" ".join(map(str, tokens))
+        )
+        self.step = reply["step"]
+        if self._wanted_step not in (None, self.step):
+            raise NodeError(
+                f"the stages no longer have the weights of step {self._wanted_step}",
+                "a host has left or restarted: try again",
+            )
+        return reply
+
+    def _notify(self, method: str) -> None:
         # After Ctrl-C, the session's own connection is still waiting for a reply.
-        with suppress(NodeError), open_control(paths) as control:
-            control.call("session_close", session=self._number)
+        with suppress(NodeError), open_control(self._paths) as control:
+            control.call(method, session=self._number)

@@ -247,6 +247,8 @@ class TrainingService:
         if problem := self._refused or self._files.problem:
             return Progress(finished=False, problems=(problem,))
         progress = self._mode.progress()
+        if self._files.is_downloading:
+            progress = dataclasses.replace(progress, resting=True)
         if self._files.shards:
             progress = self._files.shards.annotate(progress)
         history = self._participation.checkpoints.best.history
@@ -256,7 +258,7 @@ class TrainingService:
             jump := history.jump_problem(has_owner=bool(run.security.owner_key))
         ):
             progress = dataclasses.replace(progress, problems=(*progress.problems, jump))
-        if warnings := history.warnings:
+        if warnings := tuple(filter(None, (*history.warnings, self._files.completion))):
             progress = dataclasses.replace(progress, warnings=(*progress.warnings, *warnings))
         if progress.finished is None:
             at_end = progress.steps is not None and progress.step == progress.steps

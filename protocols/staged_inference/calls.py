@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, Literal, TypeAlias, cast
+from typing import Annotated, Any, ClassVar, Final, Literal, TypeAlias, cast
 
 from murmura.protocols.frames import TensorSpec
-from murmura.protocols.schema import Natural, Range
+from murmura.protocols.schema import Natural, Range, SchemaError, Size
 from murmura.protocols.untrusted import decode_untrusted
 
 GENERATE_SERVICE: Final = "generate"
@@ -22,10 +22,14 @@ IDLE_S: Final = 60.0
 class Weights:
     """One version of a model's parameters."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("untuned",)
+
     term: Natural
     """Distinguishes the histories of a run that was rolled back."""
     step: Natural | None
     """None follows training, so that no stage needs a copy."""
+    untuned: bool = False
+    """Use the pretrained model instead."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,6 +46,8 @@ class HoldCall:
 class FeedCall:
     """Append tokens to a session's cache. `Shapes` describes the tensors of call and reply."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("targets",)
+
     kind: Literal["feed"] = "feed"
     session: Natural
     stage: Natural
@@ -49,6 +55,12 @@ class FeedCall:
     position: Natural
     """Must be the length of the cache, or 0 to replace it. A repeated call cannot corrupt it."""
     count: Annotated[int, Range(1, CHUNK_TOKENS)]
+    targets: Annotated[tuple[Natural, ...], Size(0, CHUNK_TOKENS)] = ()
+    """The token after each one. With them, the last stage replies with their losses."""
+
+    def __post_init__(self) -> None:
+        if len(self.targets) not in (0, self.count):
+            raise SchemaError("targets", "must have one entry for each token")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,9 +92,11 @@ class Shapes:
             return (TensorSpec("int32", (1, count)),)
         return (TensorSpec(self.dtype, (1, count, self.width)),)
 
-    def outputs(self, stage: int, count: int) -> tuple[TensorSpec, ...]:
-        """Activations, or from the last stage the likeliest next tokens and their logits."""
+    def outputs(self, stage: int, count: int, *, scored: bool = False) -> tuple[TensorSpec, ...]:
+        """Activations, or from the last stage the likeliest next tokens and their logits, or losses."""
         if stage + 1 < self.stages:
             return self.inputs(stage + 1, count)
+        if scored:
+            return (TensorSpec("float32", (count,)),)
         top = min(TOP_LOGITS, self.vocabulary)
         return TensorSpec("int32", (top,)), TensorSpec("float32", (top,))

@@ -85,10 +85,13 @@ class Route:
     Args:
       me: preferred for its own stage.
       pinned: use the weights of one step. Otherwise they follow training.
+      untuned: use the pretrained model.
     """
 
-    def __init__(self, me: PeerID, swarm: Swarm, rng: random.Random, *, pinned: bool) -> None:
-        self.weights = Weights(swarm.term, swarm.step if pinned else None)
+    def __init__(
+        self, me: PeerID, swarm: Swarm, rng: random.Random, *, pinned: bool, untuned: bool = False
+    ) -> None:
+        self.weights = Weights(swarm.term, swarm.step if pinned and not untuned else None, untuned)
         self.holders: list[list[PeerID]] = [[] for _ in swarm.replicas]
         self.position = 0
         """Tokens that all stages have cached."""
@@ -177,7 +180,8 @@ class Route:
 
     def _change_weights(self, swarm: Swarm) -> None:
         step = min(swarm.step + self._lead, swarm.last_step)
-        self.weights = Weights(swarm.term, None if self.weights.step is None else step)
+        pinned = self.weights.step is not None
+        self.weights = Weights(swarm.term, step if pinned else None, self.weights.untuned)
         for holders in self.holders:
             while holders:
                 self._failures.pop(holders.pop(), None)

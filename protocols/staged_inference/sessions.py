@@ -59,6 +59,10 @@ class Sessions(Generic[Cache]):
     def cache_bytes(self) -> int:
         return sum(session.cache_bytes for session in self._open.values())
 
+    @property
+    def uses_untuned(self) -> bool:
+        return any(session.weights.untuned for session in self._open.values())
+
     def hold(self, now_s: float, peer: PeerID, call: HoldCall, *, step: int, hosts: bool) -> None:
         """Open or renew a session.
 

@@ -72,6 +72,11 @@ class DecoderCache:
             return cast("Tensor", network(**inputs, **self._options).logits)
         return cast("Tensor", network.base_model(**inputs, **self._options).last_hidden_state)
 
+    def feed_each(self, stage: CausalLm, x: Tensor) -> Tensor:
+        """Like `feed`, which from now on returns the logits after every token."""
+        self._options.pop("logits_to_keep", None)
+        return self.feed(stage, x)
+
 
 def cached_context(config: Any) -> int:
     """Return how many tokens a cache may hold."""

@@ -79,6 +79,8 @@ class ByteCache:
         self.length += x.size(1)
         return y
 
+    feed_each = feed
+
 
 class Attention(nn.Module):
     """Causal self-attention."""

@@ -6,9 +6,9 @@ import logging
 import math
 import random
 from array import array
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
 from typing import Final, assert_never
 
 import torch
@@ -16,10 +16,11 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import ErrorCode
 from murmura.protocols.run import DeadlineSpec
-from murmura.protocols.schema import encode
+from murmura.protocols.schema import encode_for_peers
 from murmura.protocols.staged_inference.calls import (
     GENERATE_SERVICE,
     IDLE_S,
@@ -67,6 +68,14 @@ class Prediction:
         return dense
 
 
+@dataclass(frozen=True, slots=True)
+class Losses:
+    """The cross entropy of each token (float32), and the step of the weights."""
+
+    nats: bytes
+    step: int
+
+
 class GenerationClient:
     """Runs this node's generation requests on the event loop. Methods raise GenerationError.
 
@@ -110,9 +119,14 @@ class GenerationClient:
             raise GenerationError("this node is not in the run at the moment")
         return swarm
 
-    def open(self, *, pinned: bool = True) -> int:
-        """Start a session and return its number. See `Route` for `pinned`."""
-        route = Route(self._me, self.swarm(), self._rng, pinned=pinned)
+    def open(self, *, pinned: bool = True, step: int | None = None, untuned: bool = False) -> int:
+        """Start a session and return its number. See `Route` for `pinned` and `untuned`.
+
+        Args:
+          step: Prefer the weights of this step, which another session holds.
+        """
+        swarm = self.swarm() if step is None else replace(self.swarm(), step=step)
+        route = Route(self._me, swarm, self._rng, pinned=pinned, untuned=untuned)
         if len(self._sessions) >= ANSWERS_MAX:
             raise GenerationError(f"this node is generating {ANSWERS_MAX} answers", busy=True)
         number = self._rng.getrandbits(62)
@@ -123,12 +137,32 @@ class GenerationClient:
 
     async def feed(self, number: int, tokens: Sequence[int]) -> Prediction:
         """Append tokens and predict the next. A failure closes the session."""
+        with self._using(number, tokens) as session:
+            step = await session.feed(tokens)
+        likeliest, logits = (bytes(tensor.data) for tensor in session.output)
+        return Prediction(likeliest, logits, step)
+
+    async def score(self, number: int, tokens: Sequence[int]) -> Losses:
+        """Like `feed`: append all tokens but the last, and return the losses of all but the first."""
+        with self._using(number, tokens) as session:
+            targets = tokens[1:]
+            step = await session.feed(tokens[:-1], targets)
+        return Losses(session.losses[-len(targets) :].tobytes(), step)
+
+    def renew(self, number: int) -> None:
+        """Keep an idle session, and so its weights, for another `IDLE_S`."""
+        session = self._sessions.get(number)
+        if session is not None and session.scope.deadline != math.inf:
+            session.scope.deadline = trio.current_time() + IDLE_S
+
+    @contextmanager
+    def _using(self, number: int, tokens: Sequence[int]) -> Iterator[_Session]:
         if (session := self._sessions.get(number)) is None:
             raise GenerationError("the session has expired, or this node has rejoined the run")
         try:
             if not tokens or min(tokens) < 0 or max(tokens) >= self.shapes.vocabulary:
                 raise GenerationError("the input is empty or outside the model's vocabulary")
-            return await session.feed(tokens)
+            yield session
         except BaseException:
             self.close(number)
             raise
@@ -148,9 +182,11 @@ class GenerationClient:
             except Refusal as refusal:
                 raise CallError(peer, refusal.reply.code, refusal.reply.reason) from refusal
         answer = await self._caller.call(
-            peer, GENERATE_SERVICE, encode(call), tensors, deadline_s=deadline_s
+            peer, GENERATE_SERVICE, encode_for_peers(call), tensors, deadline_s=deadline_s
         )
-        expected = self.shapes.outputs(call.stage, call.count) if isinstance(call, FeedCall) else ()
+        expected: tuple[TensorSpec, ...] = ()
+        if isinstance(call, FeedCall):
+            expected = self.shapes.outputs(call.stage, call.count, scored=bool(call.targets))
         with self._caller.guard.blaming(peer):  # or the next stage would blame this node
             check_untrusted(answer.tensors, expected, self.shapes.vocabulary)
         return answer.tensors
@@ -164,7 +200,9 @@ class _Session:
         self._number = number
         self._route = route
         self._tokens = array("i")
-        self._output: Sequence[WireTensor] = ()
+        self._targets = array("i")
+        self.losses = array("f")
+        self.output: Sequence[WireTensor] = ()
         self._asked: set[PeerID] = set()
         self._running: tuple[Feed, trio.CancelScope] | None = None
         self._timeouts_s: dict[PeerID, float] = {}
@@ -183,13 +221,17 @@ class _Session:
             for peer in self._asked:
                 nursery.start_soon(self._notify, peer, ReleaseCall(session=self._number))
 
-    async def feed(self, tokens: Sequence[int]) -> Prediction:
+    async def feed(self, tokens: Sequence[int], targets: Sequence[int] = ()) -> int:
+        """Update `output` or, with targets, `losses`. Return the step of the weights."""
         route = self._route
         swarm = self._client.swarm()
         if self.scope.deadline == math.inf:
             raise GenerationError("an earlier call of this session is still running")
         self.scope.deadline = math.inf
         self._tokens.extend(tokens)
+        self._targets.extend(targets)
+        if not tokens or len(self._targets) not in (0, len(self._tokens)):
+            raise GenerationError("a session either generates, or scores at least two tokens")
         while route.position < len(self._tokens):
             if self.scope.cancel_called:
                 raise GenerationError("the session was closed")
@@ -206,15 +248,16 @@ class _Session:
                     assert_never(action)
             swarm = self._client.swarm()
         self.scope.deadline = trio.current_time() + IDLE_S
-        likeliest, logits = (bytes(tensor.data) for tensor in self._output)
         step = route.weights.step
-        return Prediction(likeliest, logits, swarm.step if step is None else step)
+        return swarm.step if step is None else step
 
     async def _feed_stage(self, feed: Feed) -> None:
         client = self._client
-        inputs = self._output
+        inputs = self.output
+        span = slice(feed.position, feed.position + feed.count)
+        is_last = feed.stage == client.shapes.stages - 1
         if feed.stage == 0:
-            chunk = self._tokens[feed.position : feed.position + feed.count]
+            chunk = self._tokens[span]
             (spec,) = client.shapes.inputs(0, feed.count)
             inputs = (WireTensor(spec, memoryview(chunk).cast("B")),)
         call = FeedCall(
@@ -223,12 +266,15 @@ class _Session:
             weights=self._route.weights,
             position=feed.position,
             count=feed.count,
+            targets=tuple(self._targets[span]) if is_last else (),
         )
         deadline_s = FEED_CEILINGS * client.deadlines.ceiling_s
         try:
             with trio.CancelScope() as scope:
                 self._running = feed, scope
-                self._output = await client.call(feed.peer, call, inputs, deadline_s=deadline_s)
+                self.output = await client.call(feed.peer, call, inputs, deadline_s=deadline_s)
+                if call.targets:  # a replay replaces the earlier ones
+                    self.losses[span] = array("f", bytes(self.output[0].data))
                 self._route.fed(feed)
                 return
             raise CallTimeoutError(feed.peer, GENERATE_SERVICE, self._timeout_s(feed.peer))

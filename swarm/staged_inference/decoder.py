@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 import torch
+import torch.nn.functional as F
 from torch import Tensor
 
 from murmura.protocols.run.model import LayeredModelSpec
 from murmura.protocols.staged_inference.calls import TOP_LOGITS, Shapes
 from murmura.protocols.staged_inference.sessions import RefusedError
 from murmura.swarm.calls import WireTensor
+from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.device import free_bytes, precision
 from murmura.swarm.hosting.finite import require_finite
@@ -41,6 +43,8 @@ class Decoder:
     ) -> None:
         self.stage = stage
         self.copies: dict[int, Tensor] = {}
+        self.untuned: Tensor | None = None
+        """The parameters of the pretrained model, while sessions use them."""
         self._kind = model_kind(model)
         self._shapes = shapes
         self._folder = folder
@@ -55,13 +59,25 @@ class Decoder:
         return CacheSize(self._kind.session_context(), cache.nbytes)
 
     def feed(
-        self, hosted: HostedModule, cache: Cache | None, step: int | None, sent: WireTensor
+        self,
+        hosted: HostedModule,
+        cache: Cache | None,
+        step: int | None,
+        sent: WireTensor,
+        *,
+        untuned: bool = False,
+        targets: Sequence[int] = (),
     ) -> tuple[Cache, tuple[WireTensor, ...]]:
         """Return the extended cache and the stage's output. Raises RefusedError, NonFiniteError."""
         cache = cache or self._kind.open_cache(hosted.module)
-        with self._parameters(hosted, step), self._no_grad(), precision(hosted.device):
-            y = cache.feed(hosted.module, from_wire(sent).to(hosted.device))
-            if self.stage + 1 < self._shapes.stages:
+        is_last = self.stage + 1 == self._shapes.stages
+        using = hosted.using(self._untuned(hosted)) if untuned else self._parameters(hosted, step)
+        with using, self._no_grad(), precision(hosted.device):
+            x = from_wire(sent).to(hosted.device)
+            if is_last and targets:
+                return cache, (_losses(cache.feed_each(hosted.module, x)[0], targets),)
+            y = cache.feed(hosted.module, x)
+            if not is_last:
                 y = y.to("cpu", hosted.flat.dtype)
                 require_finite(y)
                 return cache, (to_wire(y),)
@@ -73,15 +89,26 @@ class Decoder:
 
     def keep(self, hosted: HostedModule) -> None:
         """Copy the trained parameters before a step changes them."""
-        flat = hosted.flat.detach()
-        device = hosted.device
-        fits = device.type != "cpu" and flat.nbytes <= _DEVICE_SHARE * free_bytes(device)
-        self.copies[hosted.version] = (
-            flat.to(device, copy=True) if fits else spool.clone(flat, self._folder)
-        )
+        self.copies[hosted.version] = self._copy(hosted)
 
     def prune(self, steps: Collection[int]) -> None:
         self.copies = {step: copy for step, copy in self.copies.items() if step in steps}
+
+    def _copy(self, hosted: HostedModule) -> Tensor:
+        flat = hosted.flat.detach()
+        device = hosted.device
+        fits = device.type != "cpu" and flat.nbytes <= _DEVICE_SHARE * free_bytes(device)
+        return flat.to(device, copy=True) if fits else spool.clone(flat, self._folder)
+
+    def _untuned(self, hosted: HostedModule) -> Tensor:
+        if (vector := self.untuned) is None:
+            vector = self._copy(hosted)
+            try:
+                self._kind.fill_untuned(hosted.module, hosted.layout.views(vector))
+            except DataError as error:
+                raise RefusedError("not-here", "this node has no pretrained weights") from error
+            self.untuned = vector
+        return vector
 
     def _parameters(self, hosted: HostedModule, step: int | None) -> AbstractContextManager[None]:
         if step is None or step == hosted.version:
@@ -89,3 +116,10 @@ class Decoder:
         if step not in self.copies:  # the session was opened while that step was being replaced
             raise RefusedError("step-passed", f"the weights of step {step} are gone")
         return hosted.using(self.copies[step])
+
+
+def _losses(logits: Tensor, targets: Sequence[int]) -> WireTensor:
+    labels = torch.tensor(targets, device=logits.device)
+    losses = F.cross_entropy(logits.float(), labels, reduction="none").to("cpu")
+    require_finite(losses)
+    return to_wire(losses)

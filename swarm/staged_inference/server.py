@@ -6,12 +6,14 @@ import logging
 import weakref
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import torch
 import trio
 
+from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.model import LayeredModelSpec
 from murmura.protocols.staged_inference.calls import (
@@ -105,6 +107,8 @@ class GenerationServer:
             await trio.sleep(_SWEEP_S)
             if self._served is not None:
                 self._served.sessions.expire(trio.current_time())
+                if not self._served.sessions.uses_untuned:
+                    self._served.decoder.untuned = None
                 if set(self._served.decoder.copies) - self._served.sessions.steps:
                     await self._compute.run_own(_prune, self._served)
 
@@ -180,16 +184,19 @@ class GenerationServer:
         shapes = self._shapes
         sessions = served.sessions
         check_untrusted(tensors, shapes.inputs(call.stage, call.count), shapes.vocabulary)
+        if max(call.targets, default=0) >= shapes.vocabulary:
+            raise RemoteProtocolError("a target is outside the model's vocabulary")
         if served.size is None:
             served.size = await self._compute.run(served.decoder.measure, hosted)
         size = served.size
         if call.position + call.count > size.context:
             raise Refusal("not-here", f"the model's context is {size.context} tokens")
         session = sessions.begin(peer, call, step=hosted.version, token_bytes=size.token_bytes)
+        feed = partial(served.decoder.feed, untuned=call.weights.untuned, targets=call.targets)
         cache = None
         try:
             cache, output = await self._compute.run(
-                served.decoder.feed, hosted, session.cache, call.weights.step, tensors[0]
+                feed, hosted, session.cache, call.weights.step, tensors[0]
             )
         finally:
             sessions.finish(trio.current_time(), session, cache)

@@ -128,6 +128,7 @@ def command(
     MODEL is an export, a checkpoint file, a `save_pretrained` directory or, with DATA, a Hugging
     Face Hub name; by default it is this node's model. DATA is any dataset that `murmura new` reads;
     by default it is the data of the model's run. Plain text is scored by loss and perplexity.
+    A running pipeline is evaluated through its stages, so that no machine loads the whole model.
 
     An answer is right if it has the expected words, the names and values of a short statement, or
     the final number; see `murmura help evaluation`.
@@ -151,7 +152,7 @@ def command(
         if lists:
             _list(model, settings.paths, as_json=as_json)
             return
-        from murmura.node.evaluation.evaluating import Display, Request, evaluate
+        from murmura.node.evaluation.evaluating import Display, Request, evaluate, evaluate_stages
         from murmura.node.evaluation.report import report_lines
 
         request = Request(
@@ -164,8 +165,12 @@ def command(
             trust_template=options["trust_chat_template"],
             expert=options["expert"],
         )
-        with _export(model, settings, step=step, best=best) as export:
-            result = evaluate(export, settings.paths, request, Display(_say, _progress))
+        display = Display(_say, _progress)
+        is_newest = model is None and step is None and not (best or request.expert)
+        result = evaluate_stages(settings.paths, request, display) if is_newest else None
+        if result is None:
+            with _export(model, settings, step=step, best=best) as export:
+                result = evaluate(export, settings.paths, request, display)
     if as_json:
         print_json({"schema_version": 1, **result})
         return

@@ -1,4 +1,4 @@
-"""The control commands with which `murmura chat` and `murmura serve` generate through stages."""
+"""The control commands with which `murmura chat`, `serve` and `eval` compute through stages."""
 
 from __future__ import annotations
 
@@ -25,6 +25,8 @@ def generation_commands(participation: Participation) -> dict[str, Handler]:
         "stages": _describe,
         "session_open": _open,
         "session_feed": _feed,
+        "session_score": _score,
+        "session_renew": _renew,
         "session_close": _close,
     }
     return {
@@ -58,19 +60,33 @@ async def _describe(participation: Participation, params: Params) -> dict[str, A
 
 
 async def _open(participation: Participation, params: Params) -> int:
-    return _client(participation).open()
+    step = params.get("step")
+    if not (step is None or (type(step) is int and step >= 0)):
+        raise ControlError("bad-params", "step must be a natural number")
+    return _client(participation).open(step=step, untuned=bool(params.get("untuned")))
 
 
 async def _feed(participation: Participation, params: Params) -> dict[str, Any]:
-    try:
-        tokens = [int(token) for token in str(params.get("tokens")).split()]
-    except ValueError as error:
-        raise ControlError("bad-params", "tokens must be integers separated by spaces") from error
-    return dataclasses.asdict(await _client(participation).feed(_session(params), tokens))
+    return dataclasses.asdict(await _client(participation).feed(_session(params), _tokens(params)))
+
+
+async def _score(participation: Participation, params: Params) -> dict[str, Any]:
+    return dataclasses.asdict(await _client(participation).score(_session(params), _tokens(params)))
+
+
+async def _renew(participation: Participation, params: Params) -> None:
+    _client(participation).renew(_session(params))
 
 
 async def _close(participation: Participation, params: Params) -> None:
     _client(participation).close(_session(params))
+
+
+def _tokens(params: Params) -> list[int]:
+    try:
+        return [int(token) for token in str(params.get("tokens")).split()]
+    except ValueError as error:
+        raise ControlError("bad-params", "tokens must be integers separated by spaces") from error
 
 
 def _session(params: Params) -> int:

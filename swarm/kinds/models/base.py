@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Protocol, TypeAlias, TypeVar
@@ -37,6 +37,9 @@ class Cache(Protocol):
     def nbytes(self) -> int: ...
 
     def feed(self, stage: Any, x: Tensor) -> Tensor: ...
+
+    def feed_each(self, stage: Any, x: Tensor) -> Tensor:
+        """Like `feed` at the last stage, with the logits after every token."""
 
 
 class Writer(Protocol):
@@ -140,3 +143,7 @@ class ModelKind(Generic[SpecT]):
     def open_cache(self, stage: nn.Module) -> Cache:
         """Return an empty KV cache for a stage."""
         raise DataError(f"a model of kind {self.spec.kind!r} has no KV cache")
+
+    def fill_untuned(self, stage: nn.Module, parameters: Mapping[str, Tensor]) -> None:
+        """Set a copy of a stage's trained parameters to values that give the pretrained model."""
+        raise DataError(f"a model of kind {self.spec.kind!r} is not pretrained")

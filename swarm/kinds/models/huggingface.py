@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -19,7 +19,7 @@ from murmura.swarm.models.cut import Cut
 from murmura.swarm.tokenizers.loading import Vocabulary
 
 if TYPE_CHECKING:
-    from torch import nn
+    from torch import Tensor, nn
 
     from murmura.swarm.huggingface.causal_lm import CausalLm
     from murmura.swarm.inference.model import LanguageModel, Session
@@ -122,6 +122,18 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
 
         check_cached(self._folder)
         return DecoderCache(cast("CausalLm", stage))
+
+    def fill_untuned(self, stage: nn.Module, parameters: Mapping[str, Tensor]) -> None:
+        from murmura.swarm.hosting.spool import copy_into
+        from murmura.swarm.huggingface.causal_lm import PREFIX, open_weights
+
+        if self.spec.lora:
+            for adapter in parameters.values():
+                adapter.zero_()
+            return
+        weights = open_weights(self._folder, self.spec.files, stage.network, partial=True)
+        for name, parameter in parameters.items():
+            copy_into(parameter, weights[name.removeprefix(PREFIX)])
 
 
 def _is_only_architecture(folder: Path) -> bool:

@@ -10,11 +10,18 @@ import pytest
 import torch
 import trio
 
+from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.replies import Hello
 from murmura.protocols.run import DeadlineSpec
-from murmura.protocols.schema import encode
-from murmura.protocols.staged_inference.calls import GENERATE_SERVICE, FeedCall, HoldCall, Weights
+from murmura.protocols.schema import encode, encode_for_peers
+from murmura.protocols.staged_inference.calls import (
+    GENERATE_SERVICE,
+    IDLE_S,
+    FeedCall,
+    HoldCall,
+    Weights,
+)
 from murmura.protocols.staged_inference.route import GenerationError
 from murmura.swarm.calls import Caller, CallError
 from murmura.swarm.data.legacy.sampler import TokenStream
@@ -206,3 +213,43 @@ async def test_samples_during_training_and_at_the_end(monkeypatch):
         await swarm.until(lambda: samples.latest["step"] == 3)
         assert samples.latest["prompt"] in tiny_text().decode()
         assert samples.latest["text"]
+
+
+@pytest.mark.slow
+@in_virtual_time
+async def test_losses_use_a_held_step_through_training_and_a_failure():
+    async with generating() as (swarm, client):
+        await client.score(held := client.open(), TEXT[:5])
+        victim = last_stage_in_use(swarm)
+        await train(swarm)
+        for _ in range(2):
+            client.renew(held)
+            await trio.sleep(0.6 * IDLE_S)
+        victim.crash()
+        tokens = torch.tensor(TEXT)
+        logits = build_stage(swarm.run.model, 1, 0, swarm.run.seed)(tokens[None, :-1])[0].float()
+        wanted = torch.nn.functional.cross_entropy(logits, tokens[1:], reduction="none")
+        for session, start in (held, 4), (client.open(step=0), 0):
+            losses = await client.score(session, TEXT[start:])
+            found = torch.frombuffer(bytearray(losses.nats), dtype=torch.float32)
+            torch.testing.assert_close(found, wanted[start:])
+
+
+@in_virtual_time
+async def test_what_cannot_be_scored_is_refused_and_generation_continues():
+    async with generating() as (swarm, client):
+        with pytest.raises(GenerationError, match="no pretrained weights"):
+            await client.feed(client.open(untuned=True), TEXT)
+        node = swarm.nodes[0]
+        weights = Weights(client.swarm().term, 0)
+        call = FeedCall(session=1, stage=0, weights=weights, position=0, count=1, targets=(256,))
+        sent = to_wire(torch.zeros(1, 1, dtype=torch.int32))
+        with pytest.raises(RemoteProtocolError, match="target"):
+            await node.generation.server.serve(node.peer_id, call, [sent])
+        check(swarm, await client.feed(client.open(), TEXT), step=0)
+
+
+def test_generation_calls_keep_the_form_of_earlier_releases():
+    fields = {"kind": "feed", "session": 1, "stage": 0, "position": 0, "count": 1}
+    sent = encode_for_peers(FeedCall(weights=Weights(0, 2), **fields))
+    assert sent == fields | {"weights": {"term": 0, "step": 2}}
