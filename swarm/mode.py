@@ -338,6 +338,29 @@ class StoresResults(Protocol):
         ...
 
 
+@dataclass(frozen=True, slots=True)
+class Handover:
+    """Where the stage of a member that has left is now."""
+
+    stage: int
+    step: int
+    holders: tuple[PeerID, ...]
+    """Empty if the handover failed."""
+
+
+@runtime_checkable
+class Replacing(Protocol):
+    """Additional interface of modes that cannot continue without the state of certain members."""
+
+    async def hand_over(self) -> Handover | None:
+        """Leave the run once others have this node's state, however long it takes. Raises NotReadyError."""
+        ...
+
+    def stop_waiting(self) -> None:
+        """Continue without the missing members. Raises NotReadyError if none is missing."""
+        ...
+
+
 class Duty(Protocol):
     """A mode's work that needs no model and no torch. The node runs it while the mode does not run.
 

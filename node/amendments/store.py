@@ -38,6 +38,7 @@ from murmura.swarm.state.best_files import (
     write_history,
 )
 from murmura.swarm.state.checkpoint import FOLDER
+from murmura.swarm.state.copy_files import COPIES
 from murmura.swarm.state.start import AMENDMENTS
 
 log = logging.getLogger(__name__)
@@ -112,10 +113,14 @@ class Store:
         archive = self.folder / EARLIER / _name_of(old)
         same_data = (run.data, run.model) == (old.run.data, old.run.model)
         until = new.shared_until(old) if same_data else None
-        best, _ = scan_best(checkpoints, run.run_id)
-        stale = [c for part, c in best.items() if until is None or part.validation.step > until]
+        best = [
+            item
+            for folder in (checkpoints, checkpoints / COPIES)
+            for item in scan_best(folder, run.run_id, copies=False)[0].items()
+        ]
+        stale = [c for part, c in best if until is None or part.validation.step > until]
         if new.cut != old.cut:  # the amendment's file has the best model in one piece
-            stale += [c for part, c in best.items() if part.name != WHOLE_MODEL]
+            stale += [c for part, c in best if part.name != WHOLE_MODEL]
         moved = [file for c in stale for file in (c.file, c.manifest_file)]
         if new.origin != old.origin:
             moved += [path for path in checkpoints.glob("*") if path.name not in (BEST, HISTORY)]

@@ -16,6 +16,7 @@ from murmura.node.host.paths import make_private_dir
 from murmura.swarm.state.abandoned import abandoned_checkpoints
 from murmura.swarm.state.best_files import read_history, scan_best
 from murmura.swarm.state.checkpoint import FOLDER, scan
+from murmura.swarm.state.copy_files import scan_copies
 from murmura.swarm.state.start import PARAMETERS_SUFFIX, parameters_file
 
 Rewind: TypeAlias = int | Literal["best"] | None
@@ -63,6 +64,7 @@ def _write_stored(path: Path, store: Store, *, best: bool) -> int:
     run = store.active().run
     folder = store.folder / FOLDER
     found, refused = scan(folder, run.run_id)
+    found += scan_copies(folder, run.run_id)
     if not (found or refused or best) and run.amendment is not None:
         return run.first_step and _write_step(path, store, None, run.first_step)
     try:
@@ -100,6 +102,7 @@ def _write_step(path: Path, store: Store, daemon: Daemon | None, step: int) -> i
             into = str(path.parent / phase)
             daemon("gather", phase=phase, step=step, into=into)
         found = scan(folder, run.run_id)[0] + scan(path.parent / phase, run.run_id)[0]
+        found += scan_copies(folder, run.run_id)
         best, _ = scan_best(folder, run.run_id)
         known |= {checkpoint.manifest.version for checkpoint in (*found, *best.values())}
         with suppress(NodeError):

@@ -138,10 +138,14 @@ class ControlClient:
     def call_patiently(self, method: str, *, silence_s: float, **params: Scalar) -> Any:
         """Like `call`, for work of any length: fails only if the daemon stops responding for `silence_s`."""
         self.ask(method, **params)
-        while not select.select([self._socket], [], [], silence_s)[0]:
+        while not self.has_answer(silence_s):
             with ControlClient(self._path, timeout_s=silence_s, users=self._users) as probe:
                 probe.call("status", timeout_s=silence_s)
         return self.answer(silence_s)
+
+    def has_answer(self, wait_s: float) -> bool:
+        """Return whether the pending request is answered within this time."""
+        return bool(select.select([self._socket], [], [], wait_s)[0])
 
     def answer(self, timeout_s: float) -> Any:
         """Return the result of the pending request. Raises like `call`."""

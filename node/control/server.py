@@ -50,7 +50,7 @@ LOOK_EVERY_S: Final = 10.0
 """Interval between checks that our socket still exists."""
 HANDLER_S: Final = 3700.0
 """The longest command, `ended`, waits for a drain, which takes an hour at most."""
-_UNLIMITED: Final = ("export",)
+_UNLIMITED: Final = ("export", "leave")
 """Commands whose time grows with the model. Their transfers time out when they stall."""
 LAST_ANSWERS_S: Final = 1.0
 """Grace period for pending requests at shutdown."""

@@ -9,6 +9,8 @@ from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any
 
+import torch
+
 from murmura.node.errors import NodeError
 from murmura.node.modes import info_of
 from murmura.protocols.run import RunSpec
@@ -20,6 +22,7 @@ from murmura.swarm.export.writing import write_export
 from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
 from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, Refused, latest_first
+from murmura.swarm.state.copy_files import is_compact
 
 
 def export_checkpoints(
@@ -90,7 +93,9 @@ def _candidates(
         if info.is_whole(manifest.part, manifest.note_bytes):
             private.append(checkpoint)
         elif not needed or manifest.part in needed:
-            shared.setdefault(manifest.order, {}).setdefault(manifest.part, checkpoint)
+            parts = shared.setdefault(manifest.order, {})
+            if manifest.part not in parts or is_compact(parts[manifest.part]):
+                parts[manifest.part] = checkpoint
     # A peer's private model counts epochs of its own, so only its step compares with the others.
     for (_, version), parts in shared.items():
         while private and private[0].manifest.version > version:
@@ -107,8 +112,9 @@ def _load(run: RunSpec, parts: Sequence[Checkpoint], needed: Sequence[str]) -> S
         raise PartsMissingError(step, missing)
     naming = info_of(run.mode).name_in_model
     name_of = resolve_name(naming) if naming else lambda part, name: name
+    dtype = getattr(torch, run.model.dtype) if any(map(is_compact, parts)) else None
     parameters = {
-        name_of(part.manifest.part, name): tensor
+        name_of(part.manifest.part, name): tensor.to(dtype)
         for part in parts
         for name, tensor in load_parameters(part).items()
     }

@@ -36,7 +36,7 @@ def export_last_run(
     """Export the node's last run from its checkpoints, or return None if it has none."""
     last = last_run_of(paths)
     runs = [run for run in stored_runs(paths.state_dir, also) if run.run_id == last]
-    if not any(run.checkpoints or run.best for run in runs):
+    if not any(run.checkpoints or run.copies or run.best for run in runs):
         return None
     return export_runs(path, runs, options, step=step, best=best, final=step is None)
 
@@ -45,7 +45,7 @@ def export_file(path: Path, file: Path, state_dir: Path) -> dict[str, Any]:
     """Export the model that one checkpoint belongs to, by its file or manifest."""
     stem = file.resolve().with_suffix("")
     for run in stored_runs(state_dir):
-        alone = replace(run, checkpoints=[], best={}, history=ValidationHistory())
+        alone = replace(run, checkpoints=[], copies=[], best={}, history=ValidationHistory())
         for found in (run.checkpoints, run.abandoned, list(run.best.values())):
             step = next((c.manifest.version for c in found if c.file.with_suffix("") == stem), None)
             if step is None:
@@ -68,7 +68,9 @@ def export_abandoned(
         hint = f"it has these steps: {', '.join(map(str, left))}"
         raise NodeError(f"this node has left no work behind at step {step}", hint)
     history = ValidationHistory()  # the stored one is that of the surviving lineage
-    runs = [replace(r, checkpoints=r.abandoned, history=history) for r in runs if r.abandoned]
+    runs = [
+        replace(r, checkpoints=r.abandoned, copies=[], history=history) for r in runs if r.abandoned
+    ]
     return export_runs(path, runs, options, step=left[-1] if step is None else step, abandoned=True)
 
 
@@ -88,7 +90,7 @@ def export_runs(
     from murmura.node.export.checkpoints import export_checkpoints
 
     runs = [run for run in runs if run.run_id == spec.run_id]
-    found = [checkpoint for run in runs for checkpoint in run.checkpoints]
+    found = [checkpoint for run in runs for checkpoint in (*run.checkpoints, *run.copies)]
     warnings = []
     histories = [run.history for run in runs]
     folder = runs[0].folder
@@ -129,7 +131,7 @@ def export_runs(
 
 
 def _only_run(runs: Sequence[StoredRun]) -> RunSpec:
-    stored = {run.run_id for run in runs if run.checkpoints or run.best}
+    stored = {run.run_id for run in runs if run.checkpoints or run.copies or run.best}
     # This node's copy of a run wins: it says where the base model is on this machine.
     specs = {r.run_id: r.spec for r in reversed(runs) if r.run_id in stored and r.spec is not None}
     if len(specs) != 1:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -17,6 +17,7 @@ from murmura.protocols.validation import ValidationHistory
 from murmura.swarm.state.abandoned import abandoned_checkpoints
 from murmura.swarm.state.best_files import BestPart, read_history, scan_best
 from murmura.swarm.state.checkpoint import FOLDER, WHOLE, Checkpoint, Refused, scan
+from murmura.swarm.state.copy_files import scan_copies
 from murmura.swarm.state.start import AMENDMENTS
 
 if TYPE_CHECKING:
@@ -36,6 +37,8 @@ class StoredRun:
     best_refused: list[Refused]
     history: ValidationHistory
     abandoned: list[Checkpoint]
+    copies: list[Checkpoint] = field(default_factory=list)
+    """A pipeline member's copies of all stages."""
 
 
 def stored_runs(state_dir: Path, also: Sequence[Path] = ()) -> Iterator[StoredRun]:
@@ -61,6 +64,7 @@ def stored_runs(state_dir: Path, also: Sequence[Path] = ()) -> Iterator[StoredRu
             best_refused,
             history,
             abandoned_checkpoints(folder, run_id),
+            scan_copies(folder / FOLDER, run_id),
         )
 
 

@@ -53,6 +53,7 @@ from murmura.swarm.mode import (
     Mode,
     Progress,
     Publishing,
+    Replacing,
     StageMissingError,
     StoresResults,
 )
@@ -293,6 +294,9 @@ class TrainingService:
     def publishing(self) -> Publishing | None:
         return self._mode if isinstance(self._mode, Publishing) else None
 
+    def replacing(self) -> Replacing | None:
+        return self._mode if isinstance(self._mode, Replacing) else None
+
     def activities(self) -> list[Activity]:
         threads = self._resources.threads if self._resources is not None else ()
         return [thread.activity for thread in threads]
@@ -368,7 +372,9 @@ class TrainingService:
                 warnings += progress.warnings
                 if progress.diverged and checkpoints.enabled:
                     warnings += best_model_advice(run, checkpoints.best.history.best)
-            return facts | {"warnings": [*notes, *warnings, *progress.problems]}
+            return facts | {
+                "warnings": [*notes, *facts.get("warnings", ()), *warnings, *progress.problems]
+            }
         except StageMissingError as error:
             raise NodeError(
                 str(error),

@@ -55,6 +55,8 @@ class LedgerSettings:
     """A stage's cooldown after rebalancing (`balance`); 0 disables rebalancing."""
     speeds: tuple[float, ...] = ()
     """The speeds for which the stages were cut (`matching`)."""
+    copies: bool = False
+    """Members keep copies of all stages, so a stage without a host can get a new one."""
 
     @property
     def heartbeat_s(self) -> float:
@@ -143,6 +145,13 @@ class StopWanted:
     now_s: float
 
 
+@dataclass(frozen=True, slots=True)
+class StageGivenUp:
+    """This stopped member asks to be released, although it is its stage's last replica."""
+
+    now_s: float
+
+
 Event: TypeAlias = (
     Received
     | Tick
@@ -156,6 +165,7 @@ Event: TypeAlias = (
     | FetchFailed
     | DrainWanted
     | StopWanted
+    | StageGivenUp
     | FoundFalse
     | Progressed
 )

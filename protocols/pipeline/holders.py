@@ -19,6 +19,9 @@ class Holders:
             if replicas and (record.commits_step or replicas & before):
                 self._holders[stage] = replicas
 
+    def of(self, stage: int) -> Collection[PeerID]:
+        return self._holders[stage]
+
     def lost(self, view: View, silent: Collection[PeerID]) -> dict[int, set[PeerID]]:
         """Return the stages whose holders are all gone, with those holders."""
         return {

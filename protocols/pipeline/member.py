@@ -41,6 +41,7 @@ from murmura.protocols.pipeline.events import (
     ReduceFailed,
     ReduceFinished,
     Spread,
+    StageGivenUp,
     StateLoaded,
     StopWanted,
     TallyChanged,
@@ -151,6 +152,7 @@ class Ledger:
         """This node's measured throughput at its stage, in microbatches per second; 0 until it is measured."""
         self.expelled: str | None = None
         self.waiting_because = ""
+        self._stage_given_up = False
         self._rng = rng
         self._detector = FailureDetector(settings.silence_s, is_relayed)
         self._history = History()
@@ -299,6 +301,9 @@ class Ledger:
                 return self.lead.distrust(event.now_s, event.peer) + self._after_leader(event.now_s)
             case DrainWanted():
                 self.leaving = True
+                return self._report()
+            case StageGivenUp():
+                self._stage_given_up = True
                 return self._report()
             case StopWanted():
                 self.stopped = True
@@ -609,13 +614,15 @@ class Ledger:
 
     def _tally_report(self) -> TallyReport:
         assert self.record is not None
+        # A member without state is released, but its tally must be fenced first.
+        must_discard = self._stage_given_up and bool(self.tally.counted)
         return TallyReport(
             self.record.index,
             self.tally.step,
             pack_ids(self.tally.counted),
-            synced=self.synced,
+            synced=self.synced and (must_discard or not self._stage_given_up),
             leaving=self.leaving,
-            broken=self.broken,
+            broken=self.broken or must_discard,
             fits=self.fits,
             flops=self.flops,
         )

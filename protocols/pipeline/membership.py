@@ -303,15 +303,12 @@ class Membership:
         """Choose a member to move at once to a stage that is short of replicas. All members must have reported."""
         leaving = any(report.leaving for report in self.reports.values())
         unstaffed = not self._view.staffed(self.settings.stages, replicas)
-        if (
-            not (leaving or (unstaffed and self._record.step == self.settings.first_step))
-            or gone
-            or self.joiners
-        ):
+        needs_no_donor = self.settings.copies or self._record.step == self.settings.first_step
+        if not (leaving or (unstaffed and needs_no_donor)) or gone or self.joiners:
             return {}
         if len(self.reports) < len(self._view):
             return {}
-        move = self._staffing.rescue(replicas=replicas)
+        move = self._staffing.rescue(replicas=replicas, copies=self.settings.copies)
         return dict([move]) if move is not None else {}
 
     def _to_move_after_step(self, now_s: float, gone: set[PeerID]) -> dict[PeerID, int]:

@@ -5,7 +5,8 @@ a forced history looks for the members that were absent (`Fork.absent`), and sen
 another history, the losing one is abandoned, and each of its nodes joins the other as a new peer.
 
 Rules:
-  - Only a history that was forced since the fork can lose. One agreed by a quorum always wins, whatever a peer claims.
+  - Only a history that was forced since the fork can lose. One agreed by a quorum wins, whatever a peer claims,
+    unless it is behind and lacks stages: then both remain.
   - Of two forced histories, the one with more steps wins. The larger term, that is the larger nonce, breaks ties.
   - A member whose history has lost its majority, for example because the others have already left it, queries its
     former fellow members and follows them.
@@ -121,8 +122,13 @@ def gives_way(ours: Record, theirs: Record, *, speaker: PeerID) -> bool:
         return False
     other = _parted(theirs, ours)
     if not other:
-        return True  # theirs has always had a majority
+        # Theirs has always had a majority. But a replaced host that returns must not end the run.
+        return theirs.step >= ours.step or _stages(theirs) >= _stages(ours)
     return (theirs.step, other[0].epoch) > (ours.step, own[0].epoch)
+
+
+def _stages(record: Record) -> int:
+    return len({member.stage for member in record.members})
 
 
 def _parted(record: Record, other: Record) -> tuple[Fork, ...]:

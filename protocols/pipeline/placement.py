@@ -176,15 +176,16 @@ class Staffing:
             and not any(s.synced for s in self._leaving[stage].values())
         ]
 
-    def rescue(self, *, replicas: int = 1) -> tuple[PeerID, int] | None:
+    def rescue(self, *, replicas: int = 1, copies: bool = False) -> tuple[PeerID, int] | None:
         """Choose a member to move at once to a stage that would otherwise have too few replicas.
 
         Args:
           replicas: The number required per stage. It exceeds one only before the run has started.
+          copies: Members keep copies of all stages, so a stage needs no donor.
         """
         for stage in range(self.stages):
             has_donor = self._is_initial or any(s.synced for s in self._leaving[stage].values())
-            is_short = has_donor and len(self._staying[stage]) < replicas
+            is_short = (has_donor or copies) and len(self._staying[stage]) < replicas
             if is_short and (move := self._move_towards(stage, keep=replicas)) is not None:
                 return move
         return None

@@ -18,6 +18,7 @@ Rules:
     start. All others are superseded, and a node that has only those joins as a new peer.
   - A forced term starts a separate history (`term`). Checkpoints of another history are never usable.
   - If replicas have different files for one step, the most common file wins, and the other replicas join as new peers.
+  - In a run with copies, a term may start without some stages, so that it can admit their replacements (`copies`).
   - Members of the newest known record are trusted, as everywhere in the ledger. Former members are trusted only about
     their checkpoints, and only where that loses nothing (`former_members`).
 
@@ -90,6 +91,7 @@ from murmura.protocols.pipeline.view import (
 
 TERM_GAP: Final = 1024
 """The gap in record indices between two terms. It exceeds how far any member can be ahead of the newest known record."""
+INCOMPLETE: Final = "no step is complete"
 _PRESENT_BEATS: Final = 6
 """A peer counts as absent after this many heartbeat intervals of silence."""
 _TRY_SILENCES: Final = 4.0
@@ -116,13 +118,17 @@ class _Try:
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
-    """A step that is complete among the present nodes, and which of them holds each stage."""
+    """A step to resume from, and which of the present nodes holds each stage."""
 
     step: int
     holders: Mapping[PeerID, int]
     """Peer -> stage, for the peers that have their stage's most common file."""
     newer: bool = False
-    """Some node has part of a newer step."""
+    """Some node has part of a newer step, or stages are missing."""
+
+    @property
+    def stages(self) -> int:
+        return len(set(self.holders.values()))
 
 
 class Restart:
@@ -157,6 +163,7 @@ class Restart:
         self._before = frozenset(disk.before)
         self._circle = Circle(me, incarnation, disk.others, settings.silence_s)
         self._offers = disk.claims
+        self._copied_step = disk.copied_step
         self._vote = disk.vote
         self._may_vote = disk.may_vote
         self._replies: deque[Tell] = deque()
@@ -185,6 +192,10 @@ class Restart:
     def listens_to(self, peer: PeerID) -> bool:
         """Return whether a peer is a voter, or may have a checkpoint to resume from."""
         return peer in self._circle.others or peer in self.members
+
+    def force(self) -> None:
+        """Allow the present nodes to resume without a quorum, like `new_epoch`."""
+        self._new_term = True
 
     def handle(self, event: Event) -> list[Effect]:
         """Handle one event, and return its effects in order."""
@@ -562,8 +573,13 @@ class Restart:
             return False
         return is_of_history(self._newest, offer.epoch, offer.step)
 
+    def _may_lack_stages(self) -> bool:
+        """Half of the members are not enough: the other half may have been told to continue alone."""
+        present = sum(peer in self.members for peer in (self.me, *self._backs))
+        return self._copied_step is not None and (self._new_term or 2 * present > len(self.members))
+
     def _plan(self, now_s: float) -> _Plan | None:
-        """Return the newest step for which every stage is present. If there is none, set `waiting_because` and return None."""
+        """Return the newest step with the most stages present. If they are too few, set `waiting_because` and return None."""
         offers = {peer: back.claims for peer, (_, back) in self._backs.items()}
         offers[self.me] = self._offers
         by_step: dict[tuple[int, int, bytes], dict[PeerID, Offer]] = {}
@@ -572,10 +588,16 @@ class Restart:
                 if self._counts(offer):
                     key = offer.epoch, offer.step, offer.lineage
                     by_step.setdefault(key, {}).setdefault(peer, offer)
-        for key in sorted(by_step, reverse=True):
-            holders = _of_most(by_step[key])
-            if len(set(holders.values())) == self._settings.stages:
-                return _Plan(key[1], holders, newer=key != max(by_step))
+        plans = [
+            _Plan(key[1], _of_most(by_step[key]), newer=key != max(by_step))
+            for key in sorted(by_step, reverse=True)
+            if key[1] >= (self._copied_step or 0)
+        ]
+        plan = max(plans, key=lambda plan: plan.stages, default=None)
+        if plan is not None and plan.stages == self._settings.stages:
+            return plan
+        if plan is not None and self._may_lack_stages():
+            return dataclasses.replace(plan, newer=True)
         newest = max(by_step, default=None)
         if newest is None:
             self.waiting_because = "no returning member has a checkpoint of this history"
@@ -583,7 +605,7 @@ class Restart:
             there = {offer.stage for offer in by_step[newest].values()}
             absent = [stage for stage in range(self._settings.stages) if stage not in there]
             self.waiting_because = (
-                f"no step is complete: of step {newest[1]} no returning member has stages {absent}"
+                f"{INCOMPLETE}: of step {newest[1]} no returning member has stages {absent}"
             )
         return None
 

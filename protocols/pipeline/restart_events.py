@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeAlias
 
 from murmura.protocols.core import Tick
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.restart_messages import Offer, RestartMessage
+from murmura.protocols.pipeline.restart_messages import OFFERS_MAX, Offer, RestartMessage
 from murmura.protocols.pipeline.view import Ballot, Record
 from murmura.protocols.schema import Natural
 
@@ -39,6 +39,23 @@ class Disk:
     """False if the vote file is unreadable, so that this node's promises are unknown."""
     incarnation: int | None = None
     """The incarnation to reuse, if the previous process ended before it resumed or joined the run."""
+    copied_step: int | None = None
+    """In a run with copies, the newest step for which this node can supply every stage."""
+
+    def with_copies(
+        self, step: int | None, stage: int, first_step: int, *, goes_back: bool
+    ) -> Disk:
+        """Add this node's newest complete round of copies. The initial state stands in for the first.
+
+        Args:
+          stage: The stage that this node hosted last.
+          goes_back: The members have given up the run's state. Only then is the initial one offered.
+        """
+        if step is not None:
+            return replace(self, copied_step=step)
+        initial = [Offer(stage, first_step, 0, bytes(32), bytes(32))] if goes_back else []
+        claims = (*self.claims[: OFFERS_MAX - 1], *initial)
+        return replace(self, claims=claims, copied_step=first_step)
 
 
 # --- events ---

@@ -36,6 +36,7 @@ class PipelineSpec:
         "rebalance_s",
         "layers",
         "weights_sha256",
+        "copies",
         "speeds",
     )
 
@@ -58,6 +59,9 @@ class PipelineSpec:
     """Hash of the weight files' chunk hashes. If set, a node downloads and verifies only its own stage."""
     speeds: Annotated[tuple[Annotated[float, Range(1e-3, 1e6)], ...], Size(0, 1024)] = ()
     """Relative speeds of the machines for which `layers` was chosen. If set, nodes are matched to stages by a short benchmark."""
+    copies: Literal["adapters", "always", "never"] = "adapters"
+    """When members keep copies of all stages, so that the run survives the loss of a stage's only host. By default,
+    they do if the run trains LoRA adapters. Copies take at most a tenth of a node's upload bandwidth."""
 
     def with_layers(self, layers: tuple[int, ...]) -> Self:
         """Return the table after a recut."""
@@ -140,6 +144,7 @@ class Pipeline:
     optimizer: AdamWSpec
     layers: tuple[int, ...] = ()
     speeds: tuple[float, ...] = ()
+    copies: bool = False
 
 
 def pipeline_of(run: RunSpec) -> Pipeline:
@@ -151,6 +156,7 @@ def pipeline_of(run: RunSpec) -> Pipeline:
     assert model is not None
     assert isinstance(optimizer, AdamWSpec)
     sequences = training.batch // table.microbatches
+    copies = table.copies == "always" or (table.copies == "adapters" and model.lora is not None)
     return Pipeline(
         stages=table.stages,
         microbatches=table.microbatches,
@@ -166,5 +172,6 @@ def pipeline_of(run: RunSpec) -> Pipeline:
         data=cast("SharedTextSpec", run.data),
         optimizer=optimizer,
         layers=table.layers,
+        copies=copies and table.stages > 1,
         speeds=table.speeds,
     )

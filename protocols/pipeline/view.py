@@ -334,6 +334,12 @@ def is_overtaken(newest: Record, term: int, step: int) -> bool:
     return any(step > later.step for later in newest.began if later.epoch > term)
 
 
+def leads_to(newest: Record, term: int, step: int) -> bool:
+    """Return whether the state of `newest` descends from a step of a term, or may lead to it."""
+    is_past = term <= newest.epoch and not is_overtaken(newest, term, step)
+    return is_past and is_of_history(newest, term, step)
+
+
 def _forks_problem(record: Record) -> str | None:
     terms = [fork.epoch for fork in record.forks]
     if terms != sorted(set(terms)):

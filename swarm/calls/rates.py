@@ -50,6 +50,7 @@ class Rates:
         self._download = (
             TokenBucket(download_bytes_per_s) if download_bytes_per_s is not None else None
         )
+        self.upload_bytes_per_s = upload_bytes_per_s
         self.sent_bytes = 0
         self.received_bytes = 0
         self.heard_s = -math.inf

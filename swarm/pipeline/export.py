@@ -14,10 +14,11 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation
 from murmura.swarm.export.single_file import check_stages
-from murmura.swarm.export.stored_model import StoredModel
+from murmura.swarm.export.stored_model import StoredModel, parameters_of
 from murmura.swarm.export.writing import write_export
 from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
+from murmura.swarm.pipeline.copies.stored import best_stored, stored_best_stage, stored_model_state
 from murmura.swarm.pipeline.gathering import Gathering
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.stage.best import wire_name
@@ -30,37 +31,76 @@ from murmura.swarm.state.transfer import Fetch, FetchError
 
 
 async def export_run(
-    peer: PipelinePeer, resources: Resources, path: Path, options: ExportOptions = AS_TRAINED
+    peer: PipelinePeer,
+    resources: Resources,
+    path: Path,
+    options: ExportOptions = AS_TRAINED,
+    copies: Path | None = None,
 ) -> dict[str, Any]:
-    """Gather the model and write it. Raises FetchError, and OSError and DataError from writing."""
-    model = await Gathering(peer, resources, _spool_folder(path)).run()
+    """Gather the model and write it. Raises FetchError, and OSError and DataError from writing.
+
+    Args:
+      copies: The run's directory, if it has copies that can stand in for absent hosts.
+    """
+    model = await Gathering(peer, resources, _spool_folder(path), copies).run()
     return await _write(path, peer.run_spec, model, options)
 
 
+async def export_stored(
+    run: RunSpec, folder: Path, path: Path, options: ExportOptions
+) -> dict[str, Any]:
+    """Write the newest model of which this node has all stages. Raises what `export_run` raises."""
+    found = await trio.to_thread.run_sync(stored_model_state, folder, run)
+    if found is None:
+        raise FetchError("a stage's host is missing, and this node has no complete copy yet")
+    step, states = found
+    parameters = {name: t for state in states for name, t in parameters_of(state).items()}
+    facts = await _write(path, run, StoredModel(step, SpooledTensors(parameters)), options)
+    warning = f"a stage's host is missing, so this is the last complete copy, of step {step:,}"
+    return facts | {"warnings": [warning]}
+
+
 async def export_best(
-    peer: PipelinePeer, resources: Resources, store: BestStore, path: Path, options: ExportOptions
+    peer: PipelinePeer,
+    resources: Resources,
+    store: BestStore,
+    path: Path,
+    options: ExportOptions,
+    copies: Path | None = None,
 ) -> dict[str, Any]:
     """Write the model with the lowest validation loss. Raises what `export_run` raises."""
     if (best := store.history.best) is None:
         raise FetchError("no model has been evaluated yet")
+    if copies is not None:
+        best = await trio.to_thread.run_sync(best_stored, copies, peer.run_spec, best)
     pipeline = pipeline_of(peer.run_spec)
     about = {"validation_loss": best.loss}
     if best.step == pipeline.steps:
-        return await export_run(peer, resources, path, options) | about
-    parameters = await best_parameters(peer, resources, store, best, _spool_folder(path))
+        return await export_run(peer, resources, path, options, copies) | about
+    parameters = await best_parameters(peer, resources, store, best, _spool_folder(path), copies)
     model = StoredModel(best.step, SpooledTensors(parameters), about)
     return await _write(path, peer.run_spec, model, options)
 
 
 async def best_parameters(
-    peer: PipelinePeer, resources: Resources, store: BestStore, best: Validation, folder: Path
+    peer: PipelinePeer,
+    resources: Resources,
+    store: BestStore,
+    best: Validation,
+    folder: Path,
+    copies: Path | None = None,
 ) -> dict[str, Tensor]:
     """Gather a retained model. One from before a recut is in one piece. Raises FetchError."""
     with suppress(CheckpointRefusedError):
         return dict(await trio.to_thread.run_sync(store.load, BestPart(WHOLE_MODEL, best)))
     parameters: dict[str, Tensor] = {}
     for stage in range(peer.settings.stages):
-        parameters |= await _best_stage(peer, resources, store, stage, best, folder)
+        copied = None
+        if copies is not None:
+            copied = await trio.to_thread.run_sync(
+                stored_best_stage, copies, peer.run_spec, stage, best
+            )
+        parameters |= copied or await _best_stage(peer, resources, store, stage, best, folder)
     return parameters
 
 

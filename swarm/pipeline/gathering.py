@@ -16,6 +16,7 @@ from murmura.protocols.state_calls import STATE_SERVICE, StateCall
 from murmura.swarm.calls import CALL_FAILURES, CallError, Refusal
 from murmura.swarm.export.stored_model import StoredModel, parameters_of
 from murmura.swarm.hosting.spool import SpooledTensors
+from murmura.swarm.pipeline.copies.stored import stored_state
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import parameter_specs, part_name, stage_specs
@@ -37,9 +38,13 @@ class Gathering:
 
     Args:
       folder: The directory in which large stages are spooled.
+      copies: The run's directory, if its exact copies of stages save a download.
     """
 
-    def __init__(self, peer: PipelinePeer, resources: Resources, folder: Path) -> None:
+    def __init__(
+        self, peer: PipelinePeer, resources: Resources, folder: Path, copies: Path | None = None
+    ) -> None:
+        self._copies = copies
         self._peer = peer
         self._resources = resources
         self._fetch = partial(Fetch, resources.caller, resources.codec, folder=folder)
@@ -88,6 +93,10 @@ class Gathering:
         return loads
 
     async def _pin_stage(self, stage: int, step: int) -> _Load:
+        if self._copies is not None:
+            find = partial(stored_state, self._copies, self._peer.run_spec, stage, step, exact=True)
+            if (state := await trio.to_thread.run_sync(find)) is not None:
+                return partial(trio.to_thread.run_sync, parameters_of, state)
         me = self._peer.me
         problem = "it has no member"
         donors = [m.peer for m in self._peer.ledger.view.replicas(stage) if m.peer != me]

@@ -64,6 +64,13 @@ def waits_for(section: Mapping[str, Any]) -> str:
     """Describe what a draining member is waiting for."""
     if not section.get("member"):
         return ""
+    if handover := (section.get("copies") or {}).get("handover"):
+        if handover["needs_weights"] and handover["sent_bytes"] == handover["total_bytes"]:
+            return "handing over this stage's weights of the base model, which no other member has"
+        sent, total = (handover[key] / 1e6 for key in ("sent_bytes", "total_bytes"))
+        return f"handing over stage {section['stage']}: {sent:.1f} of {total:.1f} MB"
+    if section.get("copies") and section["members_by_stage"][section["stage"]] == 1:
+        return f"handing over stage {section['stage']}"
     if section.get("asked_to_stay"):
         return f"this is the last replica of stage {section['stage']}, and the run cannot continue without it: waiting for another node to fetch it"
     reason = section.get("waiting_for")
@@ -147,6 +154,13 @@ INFO: Final = ModeInfo(
             key="members_found_false",
             counts=True,
             help="Members that this node, as the leader, evicted for wrong results.",
+        ),
+        Metric(
+            key="copy_bytes_sent",
+            name="copy_sent_bytes",
+            counts=True,
+            help="Copies of stages sent to other members.",
+            unit=Unit.BYTES,
         ),
         Metric(
             key="state_fetched_bytes",

@@ -10,35 +10,47 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-import msgpack
 import trio
 from torch import Tensor
 
 from murmura.protocols.divergence import HALTED, Divergence
 from murmura.protocols.founding import ADMISSION
 from murmura.protocols.frames import Limits
-from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.copies.core import Copies
+from murmura.protocols.pipeline.copies.messages import COPIES_SERVICE
 from murmura.protocols.pipeline.holders import Holders
 from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.performance import PERFORMANCE_SERVICE
-from murmura.protocols.pipeline.restart_messages import Offer
+from murmura.protocols.pipeline.restart import INCOMPLETE
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Record, is_of_history
 from murmura.protocols.run.judging import background_of, loss_limits
-from murmura.protocols.schema import encode
 from murmura.protocols.staged_inference.calls import GENERATE_SERVICE
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.answers.final import FinalScore
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.source import as_text
-from murmura.swarm.mode import ExportRefusedError, Progress, RunContext, StageMissingError
+from murmura.swarm.mode import (
+    ExportRefusedError,
+    Handover,
+    NotReadyError,
+    Progress,
+    RunContext,
+    StageMissingError,
+)
 from murmura.swarm.mode_info import ExportOptions
-from murmura.swarm.pipeline.export import export_best, export_run
+from murmura.swarm.pipeline.copies.copying import Copying
+from murmura.swarm.pipeline.copies.report import copies_status, outlook
+from murmura.swarm.pipeline.copies.store import facts_of
+from murmura.swarm.pipeline.copies.transfer import Uploads
+from murmura.swarm.pipeline.export import export_best, export_run, export_stored
 from murmura.swarm.pipeline.final_validation import FinalValidation
 from murmura.swarm.pipeline.generation import Generation
 from murmura.swarm.pipeline.info import MODE
+from murmura.swarm.pipeline.leaving import handover_problem, leave
 from murmura.swarm.pipeline.monitoring import Monitor
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.planning.measure import rating
@@ -48,9 +60,10 @@ from murmura.swarm.pipeline.planning.step_times import StepTimes
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, Journal
 from murmura.swarm.pipeline.recovery.merging import HistoryEndsError
 from murmura.swarm.pipeline.recovery.recorder import Recorder
-from murmura.swarm.pipeline.recovery.restarting import RestartOptions, read_disk
+from murmura.swarm.pipeline.recovery.restarting import RestartOptions
 from murmura.swarm.pipeline.recovery.superseded import Superseded
 from murmura.swarm.pipeline.recutting import StageRecutter, adopt_recut_best
+from murmura.swarm.pipeline.resuming import Resuming
 from murmura.swarm.pipeline.services import (
     JOINED_MICROBATCHES,
     PeerOptions,
@@ -61,7 +74,6 @@ from murmura.swarm.pipeline.services import (
 from murmura.swarm.pipeline.stage.best import retain_stage, served_part, validation_of
 from murmura.swarm.pipeline.stage.hooks import PeerHooks
 from murmura.swarm.pipeline.stage.model import HostedStage
-from murmura.swarm.pipeline.stage.parts import part_name
 from murmura.swarm.pipeline.trainer.data import microbatches_over
 from murmura.swarm.pipeline.trainer.prefetch import Prefetch
 from murmura.swarm.presence import Presence
@@ -79,6 +91,7 @@ _STEPS_LATELY: Final = 64
 _REST_SHARE: Final = 1 / 3
 """The fraction of a drain's time reserved for deciding the step in flight, so that all stages end at the same step."""
 _BACK_REST_S: Final = 4.0
+_FORCE: Final = "if they are gone for good, use `murmura resume --force`"
 _COMPLETE: Final = "nothing: the run is complete; `murmura export PATH` writes the model"
 
 
@@ -143,6 +156,14 @@ class PipelineMode:
         """This membership has ended, and the next one resumes from disk."""
         self._initial: InitialState | None = None
         self._superseded = Superseded(context.checkpoints, context.contributions)
+        self._resuming = Resuming(context, self._steps_lately)
+        self._copying: Copying | None = None
+        self._uploads = Uploads(context.rates.upload_bytes_per_s)
+        self._handing_over = trio.CancelScope()
+        self._stops_waiting = False
+        """Until the next step, the operator has given up on the missing members."""
+        self._forces_term = False
+        """The next restart needs no quorum."""
 
     @property
     def limits(self) -> Limits:
@@ -153,9 +174,11 @@ class PipelineMode:
     def wire(self) -> Mapping[str, Endpoint]:
         if not (self._peer and self._generation and self._monitor and self._recutter):
             return {}
+        copies = {COPIES_SERVICE: self._copying.endpoint} if self._copying is not None else {}
         wire = wire_of(self._peer)
         return {
             **wire,
+            **copies,
             STATE_SERVICE: self._recutter.beside(wire[STATE_SERVICE]),
             GENERATE_SERVICE: self._generation.endpoint,
             PERFORMANCE_SERVICE: self._monitor.endpoint,
@@ -174,12 +197,14 @@ class PipelineMode:
         node_options = self._context.options
         fresh = not self._begun or self._goes_back or self._given_up is not None
         restart = await self._from_disk() if fresh else None
-        self._goes_back = False
+        self._goes_back = self._forces_term = False
         # A former member never creates the run again: it resumes from disk, or joins.
         has_checkpoint = restart is not None and restart.found.disk.claims
         founder = not has_checkpoint and await context.founding()
         await adopt_recut_best(context)
         wanted = wanted_stage(self._run, context.me, node_options.stage, context.fitting_stages)
+        if has_checkpoint and node_options.stage is None and self._resuming.stage is not None:
+            wanted = self._resuming.stage  # its disk may have that stage's newest state
         stage, fits = placement_of(self._run, wanted, context.fitting_stages, context.rng)
         options = PeerOptions(
             founder=founder and not self._begun,  # a restarted service rejoins its own run
@@ -223,6 +248,7 @@ class PipelineMode:
                 folder=context.folder,
             )
             self._start_monitoring(peer, resources, nursery)
+            self._start_copying(peer, resources, nursery)
             nursery.start_soon(generation.run)
             nursery.start_soon(self._superseded.run, resources.compute)
             nursery.start_soon(self._prepare_data, peer, generation.client)
@@ -233,9 +259,10 @@ class PipelineMode:
                 await peer.rollback.due.wait()
                 await self._go_back()
             finally:
+                self._handing_over.cancel()
                 self._note_end(peer)
                 self._monitor = self._recutter = None
-                self._peer = self._resources = self._generation = None
+                self._peer = self._resources = self._generation = self._copying = None
 
     def _start_monitoring(
         self, peer: PipelinePeer, resources: Resources, nursery: trio.Nursery
@@ -286,14 +313,34 @@ class PipelineMode:
         if peer is None:
             return
         rest_s = max(2.0, _REST_SHARE * deadline_s)
-        peer.drain()
-        with trio.move_on_after(max(1.0, deadline_s - rest_s)):
-            if peer.ledger.member is not None:
-                await self._left.wait()
+        self._handing_over.cancel()
+        await leave(peer, self._copying, self._left, max(1.0, deadline_s - rest_s))
         with trio.move_on_after(rest_s):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._presence.withdraw)
                 nursery.start_soon(peer.come_to_rest)
+
+    async def hand_over(self) -> Handover | None:
+        if self._peer is None:
+            raise NotReadyError("this node has not started training yet")
+        if problem := handover_problem(self._peer, self._copying):
+            raise NotReadyError(problem)
+        with trio.CancelScope() as self._handing_over:
+            return await leave(self._peer, self._copying, self._left)
+        raise NotReadyError("a stop, a pause or a rollback came first")
+
+    def stop_waiting(self) -> None:
+        peer = self._peer
+        if peer is None or peer.draining:
+            raise NotReadyError("this node is starting or stopping")
+        if peer.restarting is not None and peer.restarting.mutes_ledger:
+            peer.restarting.core.force()
+        elif peer.ledger.lacks_majority:
+            self._forces_term = True
+            peer.rollback.due.set()
+        elif not self._lost_stages:
+            raise NotReadyError("the run is not waiting for a member that it can do without")
+        self._stops_waiting = True
 
     def progress(self) -> Progress:
         peer = self._peer
@@ -307,6 +354,7 @@ class PipelineMode:
             step=self._last.step if self._last is not None else None,
             steps=self._spec.steps,
             finished=self._complete
+            and not (self._copies is not None and self._copies.is_finishing)
             and not (self._final.pending or self._score.pending or diverged),
             loss=self._last_step.loss if self._last_step is not None else None,
             held_out_loss=self._held_out if self._final.loss is None else self._final.loss,
@@ -330,6 +378,7 @@ class PipelineMode:
                         str(self._given_up or ""),
                         "" if self._complete else self._data_problem,
                         self._journal.problem,
+                        self._copying.problem if self._copying is not None else "",
                     ),
                 )
             ),
@@ -379,6 +428,7 @@ class PipelineMode:
             "state_fetched_bytes": peer.state.fetched_bytes,
             "state_fetch_seconds": peer.state.fetch_seconds,
         }
+        status |= copies_status(self._copying, ledger, self._holders, self._context.unix_s())
         if peer.host is not None:
             counters = peer.counters
             status |= {
@@ -404,35 +454,49 @@ class PipelineMode:
         if peer is None or resources is None:
             raise ExportRefusedError("this node has not started training yet")
         form = ExportOptions.of(options)
+        folder = self._context.folder if self._spec.copies else None
         try:
             if options.get("best"):
                 store = self._context.checkpoints.best
-                return await export_best(peer, resources, store, path, form)
-            return await export_run(peer, resources, path, form)
+                return await export_best(peer, resources, store, path, form, folder)
+            if self._needs_stored_model(peer):
+                return await export_stored(self._run, self._context.folder, path, form)
+            return await export_run(peer, resources, path, form, folder)
         except FetchError as error:
             raise StageMissingError(f"nothing was written to {path}: {error}") from error
 
     # --- helpers ---
 
+    def _needs_stored_model(self, peer: PipelinePeer) -> bool:
+        """Return whether copies must stand in, because no member can supply the run's current step."""
+        if self._copies is not None:
+            return self._copies.wait_s is not None
+        return self._spec.copies and peer.restarting is not None and peer.restarting.mutes_ledger
+
     def _waiting_for(self, ledger: Ledger) -> str | None:
         if self._divergence.halted and not ledger.leaving:
             return HALTED
         if self._complete and not ledger.leaving:
-            return _COMPLETE
+            is_copying = self._copies is not None and self._copies.is_finishing
+            return "the final model to reach all members" if is_copying else _COMPLETE
         if ledger.held:
             return "the owner's recut of the stages"
         peer = self._peer
         if peer is not None and peer.restarting is not None and peer.restarting.mutes_ledger:
-            return peer.restarting.core.waiting_because
+            because = peer.restarting.core.waiting_because
+            is_short = self._spec.copies and because.startswith(INCOMPLETE)
+            return f"{because}; {_FORCE}" if is_short else because
         if ledger.record is None and self._context.has_begun():
             return ADMISSION
         why = ledger.waiting_because or (ledger.lead.waiting_for() if ledger.lead else None)
         if ledger.member is not None and (
             holder := self._holders.awaited(ledger.view, ledger.silent(trio.current_time()))
         ):
-            return f"{why}; {holder}" if why else holder
+            why = f"{why}; {holder}" if why else holder
         if why is None and ledger.member is not None and not ledger.synced:
-            return f"the state of stage {ledger.member.stage}, from a member that has it"
+            why = f"the state of stage {ledger.member.stage}, from a member that has it"
+        if why and self._copies is not None and self._lost_stages:
+            return f"{why}; {_FORCE if ledger.lacks_majority else outlook(self._copies)}"
         return why
 
     @property
@@ -473,48 +537,51 @@ class PipelineMode:
             generation.server.before_step(hosted)
 
     async def _on_disk(self, stage: int, record: Record) -> Mapping[str, Tensor] | None:
-        """Return a stage's checkpoint after a record, if this node has it. The term and step identify the state."""
-        checkpoints = self._context.checkpoints
-        for checkpoint in await checkpoints.scan(self._spec.steps):
-            manifest = checkpoint.manifest
-            if manifest.part == part_name(stage) and manifest.order == (record.epoch, record.step):
-                return await checkpoints.load(checkpoint, None)
-        return None
+        return await self._resuming.state_after(stage, record, is_lost=stage in self._lost_stages)
 
     async def _from_disk(self) -> RestartOptions | None:
         """Return what this node can resume from, or None if there is nothing or it must start from scratch."""
         node_options = self._context.options
-        checkpoints = self._context.checkpoints
-        if not node_options.host or node_options.begin_anew:
+        is_first_start = not self._begun  # the flags apply to it alone
+        if not node_options.host or (node_options.begin_anew and is_first_start):
             return None
-        # Verify checkpoints before offering them, because others will depend on them.
-        verified = [
-            checkpoint
-            for checkpoint in await checkpoints.scan(self._spec.steps)
-            if await checkpoints.load(checkpoint, None) is not None
-        ]
-        folder = self._context.folder
-        run = RunID(self._run.origin.digest)
-        read = functools.partial(read_disk, me=self._context.host.peer_id)
-        found = await trio.to_thread.run_sync(read, folder, folder / JOURNAL, run, verified)
+        found = await self._resuming.find(goes_back=self._goes_back)
         if found is None:
             return None
-
-        async def load(claim: Offer) -> Mapping[str, Tensor] | None:
-            step = found.steps[claim.lineage]
-            self._steps_lately[step.step] = step
-            return await checkpoints.load(found.checkpoints[claim.root], None)
-
         claims = found.disk.claims
         log.info("found checkpoints: newest_step=%s", claims[0].step if claims else None)
         self._came_with = found.disk.newest
         return RestartOptions(
             found=found,
-            folder=folder,
-            load=load,
-            new_epoch=node_options.new_epoch and not self._begun,  # applies to one start only
+            folder=self._context.folder,
+            load=functools.partial(self._resuming.load, found),
+            new_epoch=self._forces_term or (node_options.new_epoch and is_first_start),
             gives_way=self._given_up is not None,
         )
+
+    def _start_copying(
+        self, peer: PipelinePeer, resources: Resources, nursery: trio.Nursery
+    ) -> None:
+        if self._spec.copies and self._context.checkpoints.enabled:
+            self._copying = Copying(
+                self._context,
+                resources,
+                peer,
+                self._uploads,
+                steps=self._steps_lately,
+                step_s=lambda: self._times.typical_s,
+                forced=lambda: self._stops_waiting,
+            )
+            nursery.start_soon(self._copying.run)
+
+    @property
+    def _copies(self) -> Copies | None:
+        return self._copying.core if self._copying is not None else None
+
+    @property
+    def _lost_stages(self) -> Sequence[int]:
+        """The stages that only copies can supply."""
+        return self._copies.holdings.lost if self._copies is not None else ()
 
     def _initial_state(self, resources: Resources) -> InitialState | None:
         start = self._run.start
@@ -527,6 +594,8 @@ class PipelineMode:
         return self._initial
 
     async def _stepped(self, part: Part) -> None:
+        if self._copying is not None:
+            await self._copying.stepped()
         if self._resources is not None:
             part = dataclasses.replace(part, facts=self._facts, cadence_bytes=self._cadence_bytes)
             last = part.version >= self._spec.steps  # no later checkpoint will follow
@@ -537,7 +606,7 @@ class PipelineMode:
         record = self._steps_lately.get(version)
         if record is None:
             return PartFacts(epoch=self._last.epoch if self._last is not None else 0)
-        return PartFacts(epoch=record.epoch, note=bytes(msgpack.packb(encode(record))))
+        return facts_of(record)
 
     async def _prepare_data(self, peer: PipelinePeer, client: GenerationClient) -> None:
         """Read the data and start training. Without data, this node still hosts its stage."""
@@ -589,9 +658,10 @@ class PipelineMode:
             self._final.due.set()
             self._samples.request(last=True)
         if record.step >= self._spec.steps and not self._complete:
-            self._complete = True
             log.info("the run is complete: steps=%d, `murmura export PATH` writes it", record.step)
+        self._complete = record.step >= self._spec.steps
         if record.commits_step:
+            self._stops_waiting = False
             self._times.committed(trio.current_time())
             self._credit(record)
             self._last_step = record

@@ -39,6 +39,7 @@ from murmura.protocols.pipeline.events import (
     LedgerSettings,
     OfferState,
     Spread,
+    StageGivenUp,
     StartReduce,
     StateLoaded,
     StopWanted,
@@ -158,6 +159,7 @@ def ledger_settings(run: RunSpec) -> LedgerSettings:
         work_s_max=work_s_max(run),
         lease_s=max(_LEASE_S, transfer_s(run)),
         rebalance_s=pipeline.rebalance_s,
+        copies=pipeline.copies,
         speeds=pipeline.speeds,
     )
 
@@ -538,7 +540,7 @@ class PipelinePeer:
         if not self.draining:
             return self.hooks.refuses_work()
         # A stage's last replica keeps serving until another has the state.
-        return None if self.ledger.asked_to_stay else "this node is leaving"
+        return None if self.ledger.asked_to_stay and not self._stopping else "this node is leaving"
 
     # --- 4. a stage's replicas reduce and check their gradients ---
 
@@ -737,6 +739,10 @@ class PipelinePeer:
             nursery.start_soon(self.state.settled)
             if self.ledger.member is not None:  # a released member has already done this
                 nursery.start_soon(self._last_record.say)
+
+    def give_up_stage(self) -> None:
+        """After `come_to_rest`, ask to be released even as the stage's last replica."""
+        self.feed(StageGivenUp(trio.current_time()))
 
     def _expelled(self, effect: Expelled) -> None:
         log.warning("no longer a member: reason=%s", effect.reason)

@@ -56,7 +56,7 @@ class BestStore:
         if self._folder is None or self.history.entries:
             return
         history = read_history(self._folder)
-        stored, _ = scan_best(self._folder, self._run)
+        stored, _ = scan_best(self._folder, self._run, copies=False)
         for part in reversed(stored):  # in case the history is damaged, or one write behind
             if history.best is None or part.validation.loss < history.best.loss:
                 history = history.with_entry(part.validation)

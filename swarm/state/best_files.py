@@ -18,6 +18,7 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.protocols.validation import Validation, ValidationHistory
 from murmura.swarm.state.checkpoint import Checkpoint, Refused, scan
+from murmura.swarm.state.copy_files import COPIES
 from murmura.swarm.state.files import replacing, write_all
 
 log = logging.getLogger(__name__)
@@ -41,9 +42,17 @@ class BestPart:
         return json.dumps(encode(self.validation)).encode()
 
 
-def scan_best(folder: Path, run: RunID) -> tuple[dict[BestPart, Checkpoint], list[Refused]]:
-    """Return the best checkpoints in a checkpoint directory, and the unreadable ones."""
+def scan_best(
+    folder: Path, run: RunID, *, copies: bool = True
+) -> tuple[dict[BestPart, Checkpoint], list[Refused]]:
+    """Return the best checkpoints in a checkpoint directory, and the unreadable ones.
+
+    Args:
+      copies: Include the copies of other members' stages.
+    """
     checkpoints, refused = scan(folder / BEST, run)
+    if copies:
+        checkpoints = scan(folder / COPIES / BEST, run)[0] + checkpoints
     found = {}
     for checkpoint in checkpoints:
         try:

@@ -39,7 +39,8 @@ _MARGIN_S = 10.0
 def command(*, deadline: float | None, no_wait: bool, as_json: bool, node: ChosenNode) -> int:
     """Stop the node gracefully: finish in-flight work, hand over its state and exit.
 
-    `murmura stop` and `murmura drain` are the same command.
+    `murmura stop` and `murmura drain` are the same command. To leave a pipeline for good, use
+    `murmura leave`.
     """
     began_s = time.monotonic()
     params = {} if deadline is None else {"deadline_s": deadline}
@@ -50,8 +51,7 @@ def command(*, deadline: float | None, no_wait: bool, as_json: bool, node: Chose
         if warning := answer.get("warning"):
             click.echo(f"warning: {complete_hints(warning)}", err=True)
         if not no_wait:
-            _wait_until_gone(client, answer["deadline_seconds"])
-            lost = _lost(end)
+            lost = wait_for_exit(client, end, answer["deadline_seconds"])
     seconds = round(time.monotonic() - began_s, 2)
     report: dict[str, Any] = {"schema_version": 1, "waited": not no_wait, "seconds": seconds}
     if lost:
@@ -67,8 +67,9 @@ def command(*, deadline: float | None, no_wait: bool, as_json: bool, node: Chose
     return exit_codes.OK
 
 
-def _lost(end: ControlClient) -> dict[str, str]:
-    """Return what the node could not write, and why."""
+def wait_for_exit(client: ControlClient, end: ControlClient, drain_s: float) -> dict[str, str]:
+    """Return what the node could not write, and why. `end` has asked for `ended`."""
+    _wait_until_gone(client, drain_s)
     try:
         lost: dict[str, str] = end.answer(_POLL_S)["lost"]
     except NodeError:  # killed before responding, or an earlier release
@@ -111,6 +112,10 @@ def waits_for(report: dict[str, Any]) -> str:
         return ""
     if report["life"].get("saving"):
         return _SAVING
-    mode = report["run"]["mode"] or ""
-    reason = info_of(mode).waits_for(report["services"].get(mode, {})) if mode in MODES else ""
+    reason = mode_waits_for(report)
     return f"draining: {reason}" if reason else ""
+
+
+def mode_waits_for(report: dict[str, Any]) -> str:
+    mode = report["run"]["mode"] or ""
+    return info_of(mode).waits_for(report["services"].get(mode, {})) if mode in MODES else ""

@@ -11,6 +11,7 @@ import trio
 
 from murmura.node.amendments.spreading.service import Amendments
 from murmura.node.control.handlers.generating import generation_commands
+from murmura.node.control.handlers.replacing import replacing_commands
 from murmura.node.control.server import Handler, Params
 from murmura.node.errors import ControlError, file_error
 from murmura.node.host.clock import unix_s
@@ -62,6 +63,7 @@ def command_table(participation: Participation) -> dict[str, Handler]:
         "survey": commands.survey,
         "recut": commands.recut,
         **generation_commands(participation),
+        **replacing_commands(participation),
     }
 
 

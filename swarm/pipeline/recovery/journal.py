@@ -11,8 +11,9 @@ from typing import Final
 
 import msgpack
 
+from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.view import Record
-from murmura.protocols.schema import decode, encode
+from murmura.protocols.schema import SchemaError, decode, encode
 
 JOURNAL: Final = "records.msgpack"
 """The file of decided records, in the run's directory."""
@@ -59,6 +60,16 @@ def last_record(path: Path) -> Record | None:
     with path.open("rb") as file:
         file.seek(begins)
         return decode(Record, msgpack.unpackb(file.read(ends - begins), strict_map_key=False))
+
+
+def last_stage(path: Path, peer: PeerID) -> int | None:
+    """Return the stage that a peer hosted last, as far as the journal is readable."""
+    stage = None
+    with suppress(OSError, SchemaError, ValueError):
+        for record in read_journal(path):
+            if (member := record.view.find(peer)) is not None:
+                stage = member.stage
+    return stage
 
 
 def _last_span(path: Path) -> tuple[int, int]:

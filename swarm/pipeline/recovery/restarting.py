@@ -107,7 +107,7 @@ def read_disk(
     by_root: dict[bytes, Checkpoint] = {}
     steps: dict[bytes, Record] = {}
     for checkpoint in checkpoints[:OFFERS_MAX]:
-        claimed = _offer(checkpoint)
+        claimed = offer_of(checkpoint)
         if claimed is not None:
             offer, record = claimed
             offers.append(offer)
@@ -157,7 +157,7 @@ def _kept(path: Path, run: RunID) -> tuple[Kept, str]:
         return Kept(), problem
 
 
-def _offer(checkpoint: Checkpoint) -> tuple[Offer, Record] | None:
+def offer_of(checkpoint: Checkpoint) -> tuple[Offer, Record] | None:
     """Return a checkpoint's offer and record, or None if its manifest has no valid record."""
     manifest = checkpoint.manifest
     name, _, stage = manifest.part.partition("/")

@@ -59,9 +59,10 @@ class Rollback:
                 log.warning(
                     "no member has the state of stages %s: rolling back to a checkpoint", lost
                 )
-                await self._leader_back(record)
+                await self.order(record)
 
-    async def _leader_back(self, record: Record) -> None:
+    async def order(self, record: Record) -> None:
+        """As the leader, make all members roll back."""
         told = encode_restart(GoBack(record.index))
         for member in record.members:
             if member != self._member.ledger.member:

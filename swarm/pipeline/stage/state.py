@@ -89,6 +89,8 @@ class _Loading:
 
     def __init__(self, admitted: Admitted, *, steps: int, disk_bytes: int) -> None:
         self.admitted = admitted
+        self.has_failed = False
+        self.keeps_module = False
         self.scope = trio.CancelScope()
         self.core: StateFetch[_Step] = StateFetch(
             admitted.donors, last=admitted.record.step >= steps, disk_bytes_max=disk_bytes
@@ -236,6 +238,12 @@ class StageState:
         self._hooks.syncing(f"loading stage {effect.stage} at step {effect.record.step}")
         self._job(functools.partial(self._load, loading))
 
+    def retry_from_disk(self, record: Record) -> None:
+        """After a failed download, look for the state after `record` on this node's disk again."""
+        if self._loading is not None and self._loading.has_failed:
+            self.admitted(Admitted(record, self._loading.admitted.stage, (), synced=False))
+            self._loading.keeps_module = True
+
     def learned(self, record: Record) -> None:
         """Pass a decided record to the download in progress, if any."""
         if self._loading is not None:
@@ -279,6 +287,11 @@ class StageState:
         if self.host is None or not self.host.loaded or self._loading is not None:
             return None
         return self.host.stage
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the assigned stage is built, but its state was not available."""
+        return self._loading is not None and self._loading.has_failed
 
     def parts(self) -> tuple[Part, ...]:
         """Return the stage as a part, when its state is complete."""
@@ -426,12 +439,16 @@ class StageState:
                 )
             # Still loading, but no longer buffering steps. The leader readmits this node at the current step.
             self._hooks.syncing("the state could not be fetched: asking to be readmitted")
+            loading.has_failed = True
             self._owner.load_failed()
 
     async def _fill(self, loading: _Loading) -> bool:
         """Load the stage's state of the admission step. Return False if it is unavailable."""
         admitted = loading.admitted
         host = self.host
+        if host is not None and loading.keeps_module:
+            self._note_built(host.stage)
+            return await self._from_disk(admitted)
         if host is not None and host.loaded:
             if (host.stage.stage, host.stage.version) == (admitted.stage, admitted.record.step):
                 self._note_built(host.stage)

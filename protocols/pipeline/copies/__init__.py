@@ -1,0 +1,1 @@
+"""Members keep copies of all stages, so that a run survives the loss of a stage's only host."""

@@ -1,0 +1,97 @@
+"""Reads stages from this node's checkpoints and copies. All functions block."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+import torch
+from torch import Tensor
+
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.view import leads_to
+from murmura.protocols.run import RunSpec
+from murmura.protocols.schema import SchemaError
+from murmura.protocols.validation import Validation
+from murmura.swarm.pipeline.copies.compact import expand
+from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_record
+from murmura.swarm.pipeline.stage.parts import part_name
+from murmura.swarm.state.best_files import BestPart, scan_best
+from murmura.swarm.state.checkpoint import FOLDER, Checkpoint, CheckpointRefusedError, scan
+from murmura.swarm.state.checkpoint_tensors import load_checkpoint
+from murmura.swarm.state.copy_files import is_compact, scan_copies
+
+log = logging.getLogger(__name__)
+
+
+def stored_state(
+    folder: Path, run: RunSpec, stage: int, step: int, *, exact: bool = False
+) -> dict[str, Tensor] | None:
+    """Return a stage's state after a step, if the run's directory has it."""
+    found = (c for c in stored_stages(folder, run) if not (exact and is_compact(c)))
+    return _first_intact(run, found, stage, step)
+
+
+def stored_model_state(folder: Path, run: RunSpec) -> tuple[int, list[dict[str, Tensor]]] | None:
+    """Return the newest step of which the run's directory has all stages, and their states."""
+    found = stored_stages(folder, run)
+    stages = range(pipeline_of(run).stages)
+    for step in complete_steps(found, len(stages)):
+        states = [state for s in stages if (state := _first_intact(run, found, s, step))]
+        if len(states) == len(stages):
+            return step, states
+    return None
+
+
+def best_stored(folder: Path, run: RunSpec, known: Validation) -> Validation:
+    """Return `known`, unless the run's directory has a better model, from before this node joined."""
+    stages = Counter(part.validation for part in scan_best(folder / FOLDER, run.run_id)[0])
+    whole = (found for found, count in stages.items() if count == pipeline_of(run).stages)
+    return min((known, *whole), key=lambda validation: validation.loss)
+
+
+def stored_best_stage(
+    folder: Path, run: RunSpec, stage: int, best: Validation
+) -> dict[str, Tensor] | None:
+    """Return a stage's parameters in an evaluated model, if the run's directory has them."""
+    checkpoint = scan_best(folder / FOLDER, run.run_id)[0].get(BestPart(part_name(stage), best))
+    return _first_intact(run, [checkpoint] if checkpoint else [], stage, best.step)
+
+
+def stored_stages(folder: Path, run: RunSpec) -> list[Checkpoint]:
+    """List the checkpoints and copies that no rollback has superseded, the exact ones first."""
+    found = scan(folder / FOLDER, run.run_id)[0] + scan_copies(folder / FOLDER, run.run_id)
+    with suppress(OSError, SchemaError):
+        if (record := last_record(folder / JOURNAL)) is not None:
+            return [c for c in found if leads_to(record, *c.manifest.order)]
+    return found
+
+
+def complete_steps(found: Iterable[Checkpoint], stages: int) -> list[int]:
+    """Return the steps of which all stages are present, newest first."""
+    parts: dict[tuple[int, int], set[str]] = {}
+    for checkpoint in found:
+        parts.setdefault(checkpoint.manifest.order, set()).add(checkpoint.manifest.part)
+    return [order[1] for order in sorted(parts, reverse=True) if len(parts[order]) == stages]
+
+
+def as_state(run: RunSpec, checkpoint: Checkpoint, tensors: dict[str, Tensor]) -> dict[str, Tensor]:
+    """Turn the tensors of a checkpoint or copy into a state that a stage can load."""
+    if not is_compact(checkpoint):
+        return tensors
+    return expand(tensors, getattr(torch, run.model.dtype), pipeline_of(run).optimizer.state_bits)
+
+
+def _first_intact(
+    run: RunSpec, found: Iterable[Checkpoint], stage: int, step: int
+) -> dict[str, Tensor] | None:
+    for checkpoint in found:
+        if (checkpoint.manifest.part, checkpoint.manifest.version) == (part_name(stage), step):
+            try:
+                return as_state(run, checkpoint, load_checkpoint(checkpoint, None))
+            except CheckpointRefusedError as error:
+                log.error("checkpoint refused: path=%s reason=%s", checkpoint.file, error)
+    return None

@@ -1,0 +1,105 @@
+"""Finds the states on this node's disk with which it can join or resume a run."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+from collections.abc import Mapping
+
+import trio
+from torch import Tensor
+
+from murmura.protocols.ids import RunID
+from murmura.protocols.pipeline.restart_messages import Offer
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.view import Record, leads_to
+from murmura.swarm.mode import RunContext
+from murmura.swarm.pipeline.copies.stored import as_state, complete_steps
+from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_stage
+from murmura.swarm.pipeline.recovery.restarting import FromDisk, offer_of, read_disk
+from murmura.swarm.pipeline.stage.parts import part_name
+from murmura.swarm.state.checkpoint import FOLDER, Checkpoint
+from murmura.swarm.state.copy_files import is_compact, scan_copies
+
+
+class Resuming:
+    """Args:
+    steps: Receives the record that committed each loaded state, by step.
+    """
+
+    def __init__(self, context: RunContext, steps: dict[int, Record]) -> None:
+        self.stage: int | None = None
+        """The stage that this node hosted last, in a run with copies. `find` sets it."""
+        self._context = context
+        self._spec = pipeline_of(context.run)
+        self._steps = steps
+
+    async def state_after(
+        self, stage: int, record: Record, *, is_lost: bool
+    ) -> Mapping[str, Tensor] | None:
+        """Return a stage's exact state after a record, if this node has it.
+
+        Args:
+          is_lost: No member hosts that state. Otherwise it must be of the record's term, because the
+            term may have started from a compact copy, and replicas must be equal.
+        """
+        own = await self._context.checkpoints.scan(self._spec.steps)
+        for checkpoint in (*own, *await self._copies()):
+            term, step = checkpoint.manifest.order
+            if (
+                (checkpoint.manifest.part, step) == (part_name(stage), record.step)
+                and (term == record.epoch or (is_lost and leads_to(record, term, step)))
+                and not is_compact(checkpoint)
+                and (tensors := await self._load(checkpoint)) is not None
+            ):
+                return tensors
+        return None
+
+    async def find(self, *, goes_back: bool) -> FromDisk | None:
+        """Return what this node offers for a restart, or None if there is nothing.
+
+        Args:
+          goes_back: The members have given up the run's current state.
+        """
+        context = self._context
+        journal = context.folder / JOURNAL
+        copies = await self._copies()
+        candidates = await context.checkpoints.scan(self._spec.steps)
+        if self._spec.copies:
+            self.stage = await trio.to_thread.run_sync(last_stage, journal, context.me)
+        if self.stage is not None:
+            part = part_name(self.stage)
+            candidates += [copy for copy in copies if copy.manifest.part == part]
+            # Of one step, only a node's first offer counts.
+            candidates.sort(key=lambda c: (c.manifest.order, c.manifest.part == part), reverse=True)
+        # Verify checkpoints before offering them, because others will depend on them.
+        verified = [c for c in candidates if await context.checkpoints.load(c, None) is not None]
+        read = functools.partial(read_disk, me=context.me)
+        run = RunID(context.run.origin.digest)
+        found = await trio.to_thread.run_sync(read, context.folder, journal, run, verified)
+        if found is None or self.stage is None:
+            return found
+        usable = (copy for copy in copies if leads_to(found.disk.newest, *copy.manifest.order))
+        step = max(complete_steps(usable, self._spec.stages), default=None)
+        disk = found.disk.with_copies(step, self.stage, context.run.first_step, goes_back=goes_back)
+        return dataclasses.replace(found, disk=disk)
+
+    async def load(self, found: FromDisk, offer: Offer) -> Mapping[str, Tensor] | None:
+        """Load an offered state. The initial one has no file, and is built instead."""
+        checkpoint = found.checkpoints.get(offer.root)
+        return await self._load(checkpoint) if checkpoint is not None else None
+
+    async def _copies(self) -> list[Checkpoint]:
+        context = self._context
+        if not (self._spec.copies and context.checkpoints.enabled):
+            return []
+        folder = context.folder / FOLDER
+        return await trio.to_thread.run_sync(scan_copies, folder, context.run.run_id)
+
+    async def _load(self, checkpoint: Checkpoint) -> Mapping[str, Tensor] | None:
+        if (tensors := await self._context.checkpoints.load(checkpoint, None)) is None:
+            return None
+        if (offered := offer_of(checkpoint)) is not None:
+            _, record = offered
+            self._steps[record.step] = record
+        return await trio.to_thread.run_sync(as_state, self._context.run, checkpoint, tensors)

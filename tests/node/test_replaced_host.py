@@ -1,0 +1,297 @@
+"""A pipeline with one host per stage survives the loss of any of them: whole nodes in memory."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+import torch
+import trio
+from safetensors.torch import load_file
+
+from murmura.node.control.handlers.commands import command_table
+from murmura.node.errors import ControlError
+from murmura.node.run.file import read_run_file
+from murmura.node.training.building import build_services
+from murmura.protocols.pipeline.copies import core, rounds
+from murmura.swarm.pipeline.mode import PipelineMode
+from murmura.swarm.pipeline.reference import parameter_difference, train_reference
+from murmura.swarm.pipeline.trainer.data import load_dataset
+from murmura.swarm.staged_inference.samples import Samples
+from tests import virtual_time
+from tests.node import test_final_model, test_huggingface
+from tests.node.nodes import invite_of, open_world
+from tests.node.test_final_model import export
+from tests.swarm.huggingface.folders import make_folder
+
+pytestmark = [pytest.mark.trio, pytest.mark.slow]
+
+STEPS = 12
+
+
+@dataclass
+class Host:
+    node: Any
+    scope: trio.CancelScope
+
+    def status(self):
+        return self.node.training.status() if self.node.training else {}
+
+    async def until(self, wanted):
+        with trio.move_on_after(300):
+            while not ("copies" in (status := self.status()) and wanted(status)):  # noqa: ASYNC110
+                await trio.sleep(0.25)
+            return status
+        pytest.fail(f"still waiting for {status.get('waiting_for')}: {status.get('copies')}")
+
+    async def command(self, name):
+        return await command_table(self.node)[name]({})
+
+
+class Cluster:
+    """Its nodes train up to a step that the test chooses, and copy only the first and the last."""
+
+    def __init__(self, folder, monkeypatch):
+        self.folder = folder
+        self.hosts = []
+        self.last_step = 0
+        self._modes = set()
+        monkeypatch.setattr(rounds, "INTERVAL_S", 1e9)
+        monkeypatch.setattr(Samples, "request", lambda samples, last: None)
+        monkeypatch.setattr(PipelineMode, "_judge", lambda mode, record: self._halt(mode))
+
+    def _halt(self, mode):
+        self._modes.add(mode)
+        if mode._peer is not None:
+            mode._peer.trainer.halted = mode._last.step >= self.last_step
+
+    def play(self, script):
+        async def main():
+            async with open_world(self.folder) as self.world:
+                await script()
+
+        virtual_time.run(main)
+
+    def write_run(self, stages, copies="always"):
+        test_final_model.write_run(self.folder, "pipeline", nodes=stages, steps=STEPS)
+        path = self.folder / "run.toml"
+        text = path.read_text().replace("layers = 2", "layers = 3")
+        path.write_text(f'{text}\ncopies = "{copies}"\n[deadlines]\nfloor_s = 1.0\n')
+
+    async def start(self, name, **flags):
+        if self.hosts:
+            flags["join"] = invite_of(self.hosts[0].node)
+        else:
+            flags["run"] = str(self.folder / "run.toml")
+        if (text := self.folder / "text.txt").exists():
+            flags["data"] = str(text)
+        node = await self.world.node(name, threads=1, nice=0, share_text=True, **flags)
+        await node.joining.run_known.wait()
+        host = Host(node, trio.CancelScope())
+        self.hosts.append(host)
+
+        async def serve():
+            with host.scope:
+                async with trio.open_nursery() as nursery:
+                    for service in (node.checkpoints, *build_services(node)):
+                        nursery.start_soon(node.machine.services.keep_running, service)
+
+        self.world.nursery.start_soon(serve)
+        return host
+
+    async def begin(self, names, *, copies=True):
+        """Train to step 5, with a copy of step 1."""
+        for name in names:
+            host = await self.start(name)
+            await host.until(lambda s: s["synced"] and (s["copies"] or not copies))
+        await trio.sleep(1)
+        await self.train_to(1)
+        for host in self.hosts if copies else ():
+            await host.until(lambda status: status["copies"]["step"] == 1)
+        await self.train_to(5)
+        return list(self.hosts)
+
+    async def train_to(self, step):
+        self.last_step = step
+        for mode in self._modes:
+            self._halt(mode)
+        for host in self.hosts:
+            await host.until(lambda s: s["step"] == step and (s["finished"] or step < STEPS))
+
+    def crash(self, host):
+        self.hosts.remove(host)
+        self.world.network.crash(host.node.peer_id)
+        host.scope.cancel()
+
+    def difference_to_one_process(self, name):
+        """Export from one disk, and compare that with uninterrupted training."""
+        assert export(self.folder, node=name) == 0
+        run = read_run_file(self.folder / "run.toml")
+        reference = train_reference(run, load_dataset(run))
+        return parameter_difference(reference.parameters, load_file(self.folder / "offline"))
+
+
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    return Cluster(tmp_path, monkeypatch)
+
+
+@pytest.mark.parametrize("how", ["leave", "signal"])
+def test_a_handover_loses_no_step_and_leaves_a_quorum(cluster, how):
+    cluster.write_run(stages=2)
+
+    async def script():
+        leaver, survivor = sorted(await cluster.begin("ab"), key=lambda host: host.node.peer_id)
+        if how == "leave":
+            answer = await leaver.command("leave")
+            assert answer["step"] == 5
+            assert [one["peer_id"] for one in answer["holders"]] == [str(survivor.node.peer_id)]
+        await leaver.node.training.drain(600.0)
+        cluster.crash(leaver)
+        await survivor.until(lambda status: "loses no step" in str(status["waiting_for"]))
+        assert (await survivor.node.training.export(cluster.folder / "live", {}))["step"] == 5
+        with pytest.raises(ControlError, match="too few other members"):
+            await survivor.command("leave")
+        await cluster.start("d")
+        await cluster.train_to(STEPS)
+        assert not survivor.status()["warnings"]
+
+    cluster.play(script)
+    assert cluster.difference_to_one_process("d") < 1e-4
+
+
+@pytest.mark.parametrize("spare", [False, True])
+def test_after_the_founders_crash_the_run_waits_and_returns_to_the_copy(cluster, spare):
+    cluster.write_run(stages=3)
+
+    async def script():
+        founder, survivor, _ = await cluster.begin("abc")
+        if spare:
+            await cluster.start("d", stage=1)
+            await cluster.train_to(5)
+        cluster.crash(founder)
+        status = await survivor.until(lambda status: status["copies"]["wait_seconds"])
+        assert status["copies"]["missing"] == [{"stage": 0, "peer_id": str(founder.node.peer_id)}]
+        assert "returns to step 1" in status["waiting_for"]
+        if not spare:
+            facts = await survivor.node.training.export(cluster.folder / "live", {})
+            assert "last complete copy, of step 1" in facts["warnings"][0]
+            await cluster.start("d")
+        await cluster.train_to(STEPS)
+        assert "went back 4 steps from step 5" in survivor.status()["warnings"][0]
+        assert survivor.node.checkpoints.abandoned[0].checkpoint.exists()
+
+    cluster.play(script)
+    assert cluster.difference_to_one_process("b") < 1e-4
+
+
+def test_a_survivor_without_a_quorum_continues_by_one_command(cluster):
+    cluster.write_run(stages=2)
+
+    async def script():
+        lost, survivor = sorted(await cluster.begin("ab"), key=lambda host: host.node.peer_id)
+        with pytest.raises(ControlError, match="not waiting"):
+            await survivor.command("stop_waiting")
+        cluster.crash(lost)
+        await cluster.start("d")
+        await survivor.until(lambda status: "resume --force" in str(status["waiting_for"]))
+        await survivor.command("stop_waiting")
+        await cluster.train_to(STEPS)
+
+    cluster.play(script)
+    assert cluster.difference_to_one_process("d") < 1e-4
+
+
+@pytest.mark.parametrize("third", ["c", "d"], ids=["late", "replaced"])
+def test_after_all_have_stopped_the_run_resumes_without_one(cluster, third):
+    cluster.write_run(stages=3)
+
+    async def evening():
+        async with trio.open_nursery() as nursery:
+            for host in await cluster.begin("abc"):
+                nursery.start_soon(host.node.training.drain, 600.0)
+        cluster.hosts.clear()
+
+    async def morning():
+        hosts = [await cluster.start(name) for name in "ab"]
+        await hosts[0].until(lambda status: status["copies"] and status["copies"]["missing"])
+        await cluster.start(third)
+        await cluster.train_to(STEPS)
+        assert third == "d" or not hosts[0].status()["warnings"]
+
+    cluster.play(evening)
+    cluster.play(morning)
+    assert cluster.difference_to_one_process(third) < 1e-4
+
+
+def test_before_the_first_copy_the_run_returns_to_its_start(cluster, monkeypatch):
+    cluster.write_run(stages=3)
+    monkeypatch.setattr(rounds.Rounds, "look", lambda *_: None)
+
+    async def script():
+        survivor, _, lost = await cluster.begin("abc", copies=False)
+        cluster.crash(lost)
+        await cluster.start("d")
+        await cluster.train_to(STEPS)
+        assert "went back 5 steps" in survivor.status()["warnings"][0]
+
+    cluster.play(script)
+    assert cluster.difference_to_one_process("a") < 1e-4
+
+
+def test_without_copies_single_stages_are_named_and_leaving_waits_for_a_replacement(cluster):
+    cluster.write_run(stages=2, copies="adapters")
+
+    async def script():
+        _, leaver = await cluster.begin("ab", copies=False)
+        assert leaver.status()["stages_only_once"] == [0, 1]
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(leaver.command, "leave")
+            await trio.sleep(25)
+            assert leaver.status()["asked_to_stay"]
+            await cluster.start("d")
+            await cluster.train_to(5)
+            await cluster.train_to(6)
+        cluster.crash(leaver)
+        await cluster.train_to(STEPS)
+
+    cluster.play(script)
+
+
+def test_adapters_survive_in_compact_copies_and_end_exactly_on_every_disk(cluster, monkeypatch):
+    """The founder, which alone has the whole base model, leaves. Then its replacement crashes."""
+    folder = cluster.folder
+    monkeypatch.setattr(core, "EXACT_ROUND_S", 0.0)
+    make_folder(folder / "model", num_hidden_layers=3, intermediate_size=4096)
+    test_huggingface.write_run(folder, "pipeline", stages=3, rank=4)
+
+    async def script():
+        founder, survivor, _ = await cluster.begin("abc")
+        assert survivor.status()["stages_only_once"] == []
+        assert await trio.to_thread.run_sync(lambda: export(folder, node="b")) == 0
+        (folder / "offline").rename(folder / "early")
+        await founder.command("leave")
+        cluster.crash(founder)
+        (folder / "model").rename(folder / "gone")
+        replacement = await cluster.start("d")
+        await replacement.until(lambda status: status["copies"] and status["copies"]["step"] == 5)
+        await cluster.train_to(8)
+        cluster.crash(replacement)
+        await cluster.start("e")
+        await cluster.train_to(STEPS)
+        assert "went back 3 steps" in survivor.status()["warnings"][0]
+        await survivor.node.training.export(folder / "final", {})
+        await survivor.node.training.export(folder / "best", {"best": True})
+
+    def adapters(name):
+        return load_file(folder / name / "adapter_model.safetensors")
+
+    cluster.play(script)
+    assert {n: t.dtype for n, t in adapters("early").items()} == dict.fromkeys(
+        adapters("final"), torch.float32
+    )
+    for name in "ce":
+        for live, flags in (("final", ()), ("best", ("--best",))):
+            assert export(folder, *flags, node=name) == 0
+            torch.testing.assert_close(adapters("offline"), adapters(live), rtol=0, atol=0)
