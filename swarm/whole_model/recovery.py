@@ -69,11 +69,10 @@ def _return_to_best(learner: Learner, store: BestStore, value_max: float) -> Non
         except CheckpointRefusedError as error:
             log.warning("the best model cannot be loaded: %s", error)
         else:
-            for name, view in learner.layout.views(learner.flat).items():
-                spool.copy_into(view, parameters[name])
-            learner.trained = best.step
-    if _exceeds(learner.flat, value_max):
-        learner.replace_parameters(None)
-        learner.trained = 0
+            views = learner.layout.views(learner.flat)
+            if not any(_exceeds(parameters[name], value_max) for name in views):
+                for name, view in views.items():
+                    spool.copy_into(view, parameters[name])
+                learner.trained = best.step
     store.rewind(learner.trained)
     log.warning("the model had diverged: continuing from step %d", learner.trained)
