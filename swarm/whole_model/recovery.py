@@ -55,7 +55,7 @@ def recover(
 
 
 def _exceeds(values: torch.Tensor, value_max: float) -> bool:
-    return bool(values.max() > value_max or values.min() < -value_max)
+    return value_max < math.inf and bool(values.max() > value_max or values.min() < -value_max)
 
 
 @torch.no_grad()
