@@ -41,6 +41,8 @@ class LedgerSettings:
 
     It is suspected at once if the transport loses it.
     """
+    backlog_s: float = 0.0
+    """How long tensors on a home link can delay a heartbeat. A shorter silence is no ground for suspicion."""
     reduce_s: float = 20.0
     """After this long without progress, a member that has not finished the all-reduce is removed."""
     reduce_bytes_max: int = 0

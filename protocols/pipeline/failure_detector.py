@@ -23,15 +23,28 @@ class FailureDetector:
 
     Args:
       silence_s: A peer that is silent for this long is suspected.
+      backlog_s: Unless its messages may still be waiting behind its tensors.
     """
 
-    __slots__ = ("_down", "_heard_s", "_looked_s", "_pace", "_relayed", "is_relayed", "silence_s")
+    __slots__ = (
+        "_down",
+        "_heard_s",
+        "_looked_s",
+        "_pace",
+        "_relayed",
+        "backlog_s",
+        "is_relayed",
+        "silence_s",
+    )
 
-    def __init__(self, silence_s: float, is_relayed: IsRelayed = nobody_is_relayed) -> None:
+    def __init__(
+        self, silence_s: float, is_relayed: IsRelayed = nobody_is_relayed, backlog_s: float = 0.0
+    ) -> None:
         self.is_relayed = is_relayed
         self._relayed: set[PeerID] = set()
         """The peers that were relayed at the time of their last message."""
         self.silence_s = silence_s
+        self.backlog_s = backlog_s
         self._pace = 1
         self._heard_s: dict[PeerID, float] = {}
         self._down: set[PeerID] = set()
@@ -87,7 +100,7 @@ class FailureDetector:
         heard_s = self._heard_s.get(peer)
         silences = max(self._pace, _RELAYED_SILENCES) if peer in self._relayed else self._pace
         return peer in self._down or (
-            heard_s is not None and now_s - heard_s > self.silence_s * silences
+            heard_s is not None and now_s - heard_s > max(self.silence_s * silences, self.backlog_s)
         )
 
     def silence(self, now_s: float, peer: PeerID) -> float:

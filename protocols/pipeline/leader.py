@@ -92,7 +92,9 @@ class Leader:
         self._beat_at_s = -math.inf
         self._ungreeted: set[PeerID] = set()
         """The members admitted since the last tick. They expect the fast pace until a heartbeat announces the current one."""
-        self._trainers = FailureDetector(settings.silence_s, detector.is_relayed)
+        self._trainers = FailureDetector(
+            settings.silence_s, detector.is_relayed, settings.backlog_s
+        )
         self._record = Record(index=0, step=0, lead=me, members=())
         self._view = View(())
         self._digest = b""

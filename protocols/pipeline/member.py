@@ -154,7 +154,7 @@ class Ledger:
         self.waiting_because = ""
         self._stage_given_up = False
         self._rng = rng
-        self._detector = FailureDetector(settings.silence_s, is_relayed)
+        self._detector = FailureDetector(settings.silence_s, is_relayed, settings.backlog_s)
         self._history = History()
         self._digest = b""
         self._promised = Ballot(0, me)

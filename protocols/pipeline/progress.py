@@ -20,7 +20,7 @@ PROGRESS_SERVICE: Final = "progress"
 RATE_MIN: Final = 16 * 1024
 """The lowest accepted rate, in bytes per second. Slower transfers time out."""
 RECEIVING: Final = "receiving"
-"""The reply to a `ProgressQuery` while the call's tensors are on their way from an adjacent stage."""
+"""The reply to a `ProgressQuery` while the call waits for tensors from an adjacent stage."""
 _PASSES: Final = 3
 """Passes over each layer: forward, recomputation and backward."""
 

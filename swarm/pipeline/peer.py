@@ -118,6 +118,7 @@ from murmura.swarm.pipeline.stage.tally_host import TallyHost
 from murmura.swarm.pipeline.trainer.prefetch import Prefetch
 from murmura.swarm.pipeline.trainer.shell import TrainerShell
 from murmura.swarm.pipeline.transfer.direct import DirectTransfer, room_for_transfers
+from murmura.swarm.pipeline.transfer.lanes import backlog_s
 from murmura.swarm.pipeline.transfer.progress import ProgressService
 from murmura.swarm.pipeline.transfer.shapes import sent_bytes_max
 from murmura.swarm.state.initial import InitialState
@@ -154,6 +155,7 @@ def ledger_settings(run: RunSpec) -> LedgerSettings:
         evaluate_every=pipeline.evaluate_every,
         evaluation_microbatches=pipeline.evaluation_microbatches,
         silence_s=run.deadlines.floor_s,
+        backlog_s=min(run.deadlines.ceiling_s, backlog_s(sent_bytes_max(run))),
         reduce_s=run.deadlines.ceiling_s,
         reduce_bytes_max=reduce_bytes_max(run),
         work_s_max=work_s_max(run),

@@ -19,6 +19,13 @@ _WINDOW_BYTES: Final = 3 << 20
 """Fills 250 Mbit/s at a round trip of 100 ms."""
 _TRANSFERS_MIN: Final = 2
 """One uses the link while another waits for its acknowledgement."""
+_SLOW_UPLOAD: Final = 2e6 / 8
+"""In bytes per second."""
+
+
+def backlog_s(tensor_bytes: int) -> float:
+    """Return how long the tensors in flight to both adjacent stages occupy a slow link."""
+    return 2 * _TRANSFERS_MIN * tensor_bytes / _SLOW_UPLOAD
 
 
 @dataclass(slots=True)

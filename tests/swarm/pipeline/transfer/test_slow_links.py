@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import dataclasses
+import random
 
 import pytest
 import torch
 import trio
 import trio.testing
 
+from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.run import DeadlineSpec
 from murmura.swarm.calls.channel import Channel
+from murmura.swarm.pipeline.peer import ledger_settings
 from murmura.swarm.pipeline.transfer.lanes import Lanes
 from murmura.swarm.pipeline.transfer.shapes import sent_bytes_max
 from murmura.swarm.tensors.wire import to_wire
 from tests import virtual_time
 from tests.swarm.pipeline.small_swarm import open_swarm, small_run
-from tests.swarm.pipeline.transfer.test_progress import CALL
+from tests.swarm.pipeline.transfer.test_progress import CALL, MEMBER, TRAINER
 from tests.swarm.tiny import tiny_dataset
 
 STEPS, MICROBATCHES = 3, 4
@@ -95,6 +98,17 @@ def test_a_long_step_stays_direct_with_a_small_cache(tensors_sent, monkeypatch):
 
     virtual_time.run(main)
     assert len(tensors_sent) == 2 * STEPS * 12
+
+
+@pytest.mark.parametrize(("sequences", "silence_s"), [(1, 1.0), (256, 8.39), (4096, 30.0)])
+def test_heartbeats_may_wait_behind_large_tensors(sequences, silence_s):
+    settings = ledger_settings(wide_run(direct=True, sequences=sequences))
+    detector = Ledger(TRAINER, 1, settings, random.Random(0))._detector
+    detector.heard(0.0, MEMBER)
+    assert not detector.suspects(silence_s - 0.1, MEMBER)
+    assert detector.suspects(silence_s + 0.1, MEMBER)
+    detector.down(MEMBER)
+    assert detector.suspects(0.0, MEMBER)
 
 
 def test_a_push_outlasts_the_receivers_optimizer_step():
