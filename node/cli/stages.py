@@ -36,4 +36,8 @@ def facts_of(row: Mapping[str, Any]) -> list[str]:
         facts.append(f"busy {row['busy_share']:.0%}")
     if row["link_share"]:
         facts.append(f"uploading {row['link_share']:.0%}")
+    if copies := row["copies"]:
+        facts.append(f"{copies} {'copy' if copies == 1 else 'copies'} of step {row['copy_step']:,}")
+    elif len(row["hosts"]) < 2:
+        facts.append("exists only once" if row["hosts"] else "no copy")
     return facts

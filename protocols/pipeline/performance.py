@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Final
 
-from murmura.protocols.schema import Natural, Range
+from murmura.protocols.schema import Range
 from murmura.protocols.untrusted import decoder_of
 
 PERFORMANCE_SERVICE: Final = "performance"
@@ -48,8 +48,7 @@ class Timing:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Performance:
     stage: Annotated[int, Range(0, 1023)] | None = None
-    step: Natural | None = None
-    """The stage whose complete state it has loaded, and the step of that state."""
+    """The stage whose complete state it has loaded."""
     capacity: Capacity | None = None
     """None if it hosts nothing, or is leaving."""
     timing: Timing | None = None

@@ -126,6 +126,7 @@ INFO: Final = ModeInfo(
             help="Replicas of a stage; training waits at 0.",
         ),
         _per_stage("layers", "Layers in a stage."),
+        _per_stage("copies", "Members besides its hosts that have a stage's newest copy."),
         _per_stage("busy_share", "Share of a step in which a stage's hosts compute."),
         _per_stage("link_share", "Share of a step in which a stage's busiest link uploads."),
         Metric(key="leading", help="1 while this node leads the run."),

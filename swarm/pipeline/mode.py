@@ -398,8 +398,6 @@ class PipelineMode:
         }
         if self._generation is not None:
             status |= self._generation.server.status()
-        if self._monitor is not None:
-            status |= self._monitor.status()
         peer = self._peer
         if peer is None or self._resources is None:
             return status
@@ -429,6 +427,8 @@ class PipelineMode:
             "state_fetch_seconds": peer.state.fetch_seconds,
         }
         status |= copies_status(self._copying, ledger, self._holders, self._context.unix_s())
+        if self._monitor is not None:
+            status |= self._monitor.status(status["copies"])
         if peer.host is not None:
             counters = peer.counters
             status |= {

@@ -114,7 +114,7 @@ class Monitor:
         capacity = None if self._peer.draining else self._capacity
         report = Performance(capacity=capacity, timing=self._meter.timing)
         hosted = self._peer.state.complete
-        return replace(report, stage=hosted.stage, step=hosted.version) if hosted else report
+        return replace(report, stage=hosted.stage) if hosted else report
 
     def _suggest(self) -> dict[str, Any] | None:
         record = self._peer.ledger.record
@@ -136,9 +136,11 @@ class Monitor:
 
     # --- status ---
 
-    def status(self) -> dict[str, Any]:
-        """Return the keys of the status section that describe the stages."""
+    def status(self, copies: Mapping[str, Any] | None) -> dict[str, Any]:
+        """Return the keys of the status section that describe the stages, given its `copies`."""
         ledger = self._peer.ledger
+        if ledger.record is None:
+            return {"stages": [], "bottleneck": None, "recut": None}
         silent = ledger.silent(trio.current_time())
         hosts = [
             [member.peer for member in ledger.view.replicas(stage) if member.peer not in silent]
@@ -147,11 +149,14 @@ class Monitor:
         known = {peer: report.timing for peer, report in self._reports.items() if report.timing}
         timings = [{peer: known[peer] for peer in peers if peer in known} for peers in hosts]
         missing = limit = None
-        if ledger.record is not None and ledger.record.step < self._run.training.steps:
+        if ledger.record.step < self._run.training.steps:
             missing = self._missing(ledger.record, silent)
             limit = missing or bottleneck_of(self._run, timings)
         return {
-            "stages": [self._stage_row(s, peers, timings[s]) for s, peers in enumerate(hosts)],
+            "stages": [
+                self._stage_row(stage, peers, timings[stage]) | _copies_row(copies, stage)
+                for stage, peers in enumerate(hosts)
+            ],
             "bottleneck": _bottleneck_row(limit) if limit else None,
             "recut": self._suggestion if limit and not missing else None,
         }
@@ -177,6 +182,13 @@ class Monitor:
             "link_share": max((timing.link_share for timing in timings.values()), default=None),
             "hosts": [_host_row(peer, timings.get(peer)) for peer in hosts],
         }
+
+
+def _copies_row(copies: Mapping[str, Any] | None, stage: int) -> dict[str, Any]:
+    if copies is None:
+        return {"copies": 0, "copy_step": None}
+    newest = copies["stages"][stage]
+    return {"copies": len(newest["holders"]), "copy_step": newest["step"]}
 
 
 def _host_row(peer: PeerID, timing: Timing | None) -> dict[str, Any]:

@@ -18,12 +18,14 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.performance import Performance
 from murmura.protocols.state_calls import StateCall
 from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.validation import Validation
 from murmura.swarm.calls import Answer, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.single_file import write_tensors
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode import NotReadyError, RunContext
+from murmura.swarm.pipeline.copies.stored import best_stored, stored_model_state, stored_state
 from murmura.swarm.pipeline.export import best_parameters
 from murmura.swarm.pipeline.monitoring import Monitor
 from murmura.swarm.pipeline.peer import PipelinePeer
@@ -160,17 +162,33 @@ class StageRecutter:
         if self._peer.ledger.record is not None and await self._copy_start(reached, path):
             gathered = Gathered(cut, reached)
         else:
-            step, state, warnings = await self._newest_state(reached)
-            try:
-                state |= await self._best(step, state)
-            except FetchError as error:
-                log.warning("the best model was not gathered: %s", error)
-                warnings.append("The best model so far lacks a stage, so a later one replaces it.")
-            await trio.to_thread.run_sync(write_tensors, path, state, {"step": step})
-            gathered = Gathered(cut, step, tuple(warnings))
+            gathered = await self._write_state(cut, reached, path)
         if self._step != reached:
             raise NotReadyError("its leader did not pause training: try again")
         return gathered
+
+    async def _write_state(self, cut: Recut, reached: int, path: Path) -> Gathered:
+        warnings = []
+        step = reached
+        if (state := await self._state_at(reached)) is None:
+            step, state = await trio.to_thread.run_sync(self._last_complete_copy)
+            since = f" from step {reached:,}" if reached > step else ""
+            warnings.append(
+                f"A stage's host is missing, so the run returns{since} to its last complete copy,"
+                f" of step {step:,}."
+            )
+        for best in await self._best_candidates(step):
+            try:
+                is_current = best.step == step
+                parameters = parameters_in(state) if is_current else await self._retained(best)
+                state |= best_tensors(best, parameters)
+                break
+            except FetchError:
+                warnings.append(
+                    f"The model of step {best.step:,} lacks a stage, so it cannot be kept as the best."
+                )
+        await trio.to_thread.run_sync(write_tensors, path, state, {"step": step})
+        return Gathered(cut, step, tuple(warnings))
 
     async def _copy_start(self, step: int, path: Path) -> bool:
         """Return whether the run is still at a start that this node has."""
@@ -182,17 +200,35 @@ class StageRecutter:
         await trio.to_thread.run_sync(shutil.copyfile, file, path)
         return True
 
-    async def _newest_state(self, step: int) -> tuple[int, dict[str, Tensor], list[str]]:
+    async def _state_at(self, step: int) -> dict[str, Tensor] | None:
+        """Take each stage from its hosts, or else from this disk. None if neither has one."""
         view = self._peer.ledger.view
         reports = await self._monitor.ask(list(view))
+        hosts: dict[int, list[PeerID]] = {}
+        for member in view.members:
+            if member.peer in reports and reports[member.peer].stage == member.stage:
+                hosts.setdefault(member.stage, []).append(member.peer)
+        if not hosts:
+            return None
         state: dict[str, Tensor] = {}
-        for stage in range(self._peer.settings.stages):
-            replicas = (member.peer for member in view.replicas(stage))
-            hosts = [peer for peer in replicas if peer in reports and reports[peer].stage == stage]
-            if not hosts:
-                raise NotReadyError(f"no running member has stage {stage}")
-            state |= await self._from_hosts(hosts, stage, step)
-        return step, state, []
+        for stage in set(range(self._peer.settings.stages)) - hosts.keys():
+            read = partial(stored_state, self._context.folder, self._run, stage, step)
+            if (stored := await trio.to_thread.run_sync(read)) is None:
+                return None
+            state |= await trio.to_thread.run_sync(portable_state, stored)
+        for stage, peers in hosts.items():
+            state |= await self._from_hosts(peers, stage, step)
+        return state
+
+    def _last_complete_copy(self) -> tuple[int, dict[str, Tensor]]:
+        found = stored_model_state(self._context.folder, self._run)
+        if found is None:
+            raise NotReadyError(
+                "a stage's host is missing, and this node has no complete copy: start that host, or"
+                f" first go back with `murmura amend --rewind {self._run.first_step}`"
+            )
+        step, states = found
+        return step, {name: t for state in states for name, t in portable_state(state).items()}
 
     async def _from_hosts(self, hosts: list[PeerID], stage: int, step: int) -> Mapping[str, Tensor]:
         resources = self._resources
@@ -216,13 +252,18 @@ class StageRecutter:
             raise NotReadyError(f"member {fetched.donor.short} sent an invalid state")
         return fetched.tensors
 
-    async def _best(self, step: int, state: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    async def _best_candidates(self, step: int) -> list[Validation]:
+        """Return the evaluated models up to a step that members may retain, the best first."""
+        history = self._context.checkpoints.best.history
+        if history.best is not None:  # this node may have joined after a better one
+            read = partial(best_stored, self._context.folder, self._run, history.best)
+            history = history.with_entry(await trio.to_thread.run_sync(read))
+        if (best := history.until(step).best) is None:
+            return []
+        return list(filter(None, (best, history.until(best.step - 1).best)))
+
+    async def _retained(self, best: Validation) -> dict[str, Tensor]:
         """Raises FetchError."""
         store = self._context.checkpoints.best
-        if (best := store.history.until(step).best) is None:
-            return {}
-        if best.step == step:
-            return best_tensors(best, parameters_in(state))
         folder = self._context.folder
-        parameters = await best_parameters(self._peer, self._resources, store, best, folder)
-        return best_tensors(best, parameters)
+        return await best_parameters(self._peer, self._resources, store, best, folder, folder)

@@ -31,6 +31,8 @@ def write_run(folder: Path, mode: str, *, stages: int = 0, rank: int = 0) -> Pat
     lines = [line for line in text.splitlines() if not line.startswith(("tokens = ", "passes = "))]
     changed = "\n".join(lines).replace("[training]", f"[training]\nsteps = {STEPS}")
     changed = edited(changed, lr=0.01)
+    if stages > 1:  # to compare the result with that of one process
+        changed = edited(changed, activations="exact")
     changed = changed.replace("[collective]", "[collective]\npeers_to_start = 2")
     if mode == "gossip":
         changed = changed.partition("[collective]")[0].replace('"collective"', '"gossip"')

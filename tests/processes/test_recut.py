@@ -91,3 +91,28 @@ def test_a_recut_keeps_every_step_the_optimizer_state_and_the_best_model(team):
     assert team.amend("--rewind", step) == step
     assert set(stop_all(member.daemon for member in team.members).values()) == {0}
     assert team.exported_step("--best") == 0
+
+
+def test_the_others_continue_after_a_handover_and_the_last_one_after_a_crash(team):
+    owner = team.owner
+    leaver = team.members.pop(1)
+    peer = leaver.json("id")["peer_id"]
+    leaver.command("leave")
+    for member in team.members:
+        section = member.until(lambda section: not section["stages"][1]["hosts"])
+        assert (section["bottleneck"]["peer_id"], section["stages"][1]["copies"] > 0) == (
+            peer,
+            True,
+        )
+    assert "murmura amend --recut" in section["bottleneck"]["text"]
+
+    handed_over = leaver.stored_step()
+    assert team.amend("--recut") == handed_over
+    assert owner.until(bool)["members_by_stage"] == [1, 1]
+    team.check_loss_is_that_of_one_process()
+
+    copied = owner.until(lambda section: section["copies"]["step"])["copies"]["step"]
+    team.members.pop().daemon.close()
+    owner.until(lambda section: (section["bottleneck"] or {}).get("kind") == "missing_host")
+    assert team.amend("--recut") >= copied
+    assert team.exported_step("--best") == 0

@@ -158,6 +158,8 @@ function stageFacts(row) {
   const meter = (name, share) => make("label", {}, `${name} ${percent(share)}`, make("progress", { value: share }));
   if (row.busy_share !== null) facts.push(meter("busy", row.busy_share));
   if (row.link_share) facts.push(meter("uploading", row.link_share));
+  if (row.copies) facts.push(make("p", {}, `${row.copies} ${row.copies === 1 ? "copy" : "copies"} of step ${figure(row.copy_step)}`));
+  else if (row.hosts.length < 2) facts.push(make("p", {}, row.hosts.length ? "exists only once" : "no copy"));
   return facts;
 }
 

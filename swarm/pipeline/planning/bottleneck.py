@@ -41,6 +41,8 @@ def missing_host(run: RunSpec, stage: int, holder: PeerID | None, *, has_begun: 
         return Bottleneck("missing_host", text, stage)
     who = f", {holder.short}" if holder else ""
     text = f"stage {stage} has lost its host{who}; start that node again"
+    if pipeline_of(run).copies:
+        text += " or let another machine join"
     if can_recut(run):
         text += ", or the owner continues without it: `murmura amend --recut`"
     return Bottleneck("missing_host", text, stage, holder)

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
+from murmura.protocols.pipeline.copies.pacing import LINK_SHARE
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import StepLoad, StepTime
@@ -20,8 +21,6 @@ from murmura.swarm.pipeline.transfer.shapes import as_sent, output_spec, stage_c
 ROUND_TRIP_S: Final = 0.05
 """Typical between homes on one continent."""
 _COMMIT_ROUND_TRIPS: Final = 2.5
-_COPIES_SHARE: Final = 0.1
-"""The most of a link that copies of adapters take."""
 
 
 def stage_costs(run: RunSpec) -> tuple[float, ...]:
@@ -51,8 +50,7 @@ def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: 
     pipeline = pipeline_of(run)
     passes_s = [pipeline.sequences / rate for rate in rates]
     replicas = _replicas(passes_s, nodes)
-    has_copies = run.model.lora is not None and min(replicas) == 1
-    tensor_s = _tensor_bytes(run) / (upload_bytes_s * (1 - _COPIES_SHARE * has_copies))
+    tensor_s = _tensor_bytes(run) / (upload_bytes_s * (1 - LINK_SHARE * pipeline.copies))
     uploads = _uploads(run, replicas)
 
     queues_s = {}

@@ -119,6 +119,8 @@ STAGES: dict[str, Any] = {
             "layers": 12,
             "busy_share": 0.4,
             "link_share": 0.9 * stage,
+            "copies": stage,
+            "copy_step": 40 if stage else None,
             "hosts": [{"peer_id": peer}],
         }
         for stage, peer in enumerate((PEER, SLOW_PEER))
