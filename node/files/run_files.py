@@ -165,7 +165,7 @@ class RunFiles:
             assert self._sparse is not None  # `restore` may replace it between attempts
             await self._sparse.fetch_stage(cut, donors, partial(self._progress, "model"))
 
-        if self.is_partial:
+        if self._sparse is not None:
             try:
                 await self._retry("model", fetch)
             finally:

@@ -41,7 +41,10 @@ class MemberSource:
 
     async def manifest(self, file: NamedFile, donors: Sequence[PeerID]) -> tuple[PeerID, Manifest]:
         """Return a donor, and the chunk hashes that it claims."""
-        return await self._fetch(part=file.sha256).manifest(donors)
+        try:
+            return await self._fetch(part=file.sha256).manifest(donors)
+        except FetchError as error:
+            raise FetchError(f"{file.name} is not on offer") from error
 
     async def fill(
         self, file: ChunkFile, missing: list[int], donors: Sequence[PeerID], remaining: Remaining

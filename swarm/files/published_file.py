@@ -54,6 +54,8 @@ class PublishedFile:
         """Known once this node has seen the whole file with the published hash."""
         self._download = folder / (named.name + _UNVERIFIED_SUFFIX)
         self._hub = hub
+        self._relay = HubSource(hub.model)
+        """Its failures must not pause this node's own downloads."""
         self._members = members
         self._false: set[PeerID] = set()
         """Members whose chunk hashes were those of another file."""
@@ -86,6 +88,10 @@ class PublishedFile:
             missing = await run_sync(file.missing, missing, abandon_on_cancel=True)
             await self._members.fill(file, missing, donors, remaining)
 
+    def discard_download(self) -> None:
+        """Delete an unfinished download, such as one for a stage that went to another node. Blocks."""
+        self._download.unlink(missing_ok=True)
+
     async def learn_hashes(self) -> None:
         """Try to read the file from the Hub only for its chunk hashes, storing none of it."""
         layout = layout_of(self.named)
@@ -96,12 +102,12 @@ class PublishedFile:
             whole.update(data)
             hashes.append(hashlib.sha256(data).digest())
 
-        if not await self._hub.read(self.named, layout, range(len(layout.chunks)), add):
+        if not await self._relay.read(self.named, layout, range(len(layout.chunks)), add):
             return
         if whole.hexdigest() == self.named.sha256:
             await run_sync(self._remember, replace(layout, chunks=tuple(hashes)))
         else:
-            self._hub.failed(self._wrong_hash, _WRONG_HASH_PAUSE_S)
+            self._relay.failed(self._wrong_hash, _WRONG_HASH_PAUSE_S)
 
     async def chunk_from_hub(self, index: int) -> bytes | None:
         """Try to download a verified chunk without storing it. Requires the manifest."""
@@ -112,7 +118,7 @@ class PublishedFile:
             found[index] = self._checked(index, data)
 
         with suppress(OSError):
-            await self._hub.read(self.named, self.manifest, [index], store)
+            await self._relay.read(self.named, self.manifest, [index], store)
         return found.get(index)
 
     async def _whole_from_hub(self, remaining: Remaining) -> Manifest | None:

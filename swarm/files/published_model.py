@@ -78,6 +78,8 @@ class PublishedModel:
         files = [f for f in self._files if not index or f.named.name in shards or f.path.exists()]
         async with self._lock:
             await self._fetch(files, wanted, donors, progress)
+            for file in self._files:
+                await run_sync(file.discard_download)
 
     async def complete(
         self, donors: Sequence[PeerID], progress: Callable[[int, int], None]
@@ -125,7 +127,8 @@ class PublishedModel:
             if size:
                 await file.fetch(wanted, donors, partial(tell, end))
                 self._offer(file)
-                log.info("fetched weights: name=%s bytes=%d", file.named.name, size)
+        if total:
+            log.info("fetched and verified the model's weights: bytes=%d", total)
 
     def _offer(self, file: PublishedFile) -> None:
         if file.manifest is not None:

@@ -100,6 +100,7 @@ from murmura.swarm.data.sequences import Sampler
 from murmura.swarm.driver import Driver
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.checks.spot_check import SpotChecker
+from murmura.swarm.pipeline.planning.sizing import founding_stage
 from murmura.swarm.pipeline.recovery.last_record import LastRecord
 from murmura.swarm.pipeline.recovery.merging import HistoryEndsError, Merging
 from murmura.swarm.pipeline.recovery.probing import Prober
@@ -627,7 +628,7 @@ class PipelinePeer:
             self._new_rng(),
             founder=self._founder,
             observer=self._observer,
-            stage=self._wanted_stage,
+            stage=self._founding_stage if self._founder else self._wanted_stage,
             fits=self._fits,
             flops=self._flops,
             holds=holds,
@@ -636,18 +637,24 @@ class PipelinePeer:
             is_relayed=lambda peer: peer != self.me and self.trainer.is_relayed(peer),
         )
 
+    @property
+    def _founding_stage(self) -> int:
+        return founding_stage(self.run_spec) if self._wanted_stage is None else self._wanted_stage
+
     async def _found(self) -> None:
         """Create the run. Earlier requests to join are ignored, and their senders retry."""
-        if self.initial is None:
-            await self.state.found(self._wanted_stage or 0)
+        is_local = self.initial is None and self.run_spec.model.published is None
+        if is_local:
+            await self.state.found(self._founding_stage)
         self._founder = False
         for effect in self.ledger.start():
             self._do(effect)
-        if self.initial is not None:
-            # Load it like any other initial member, because parts that are not on this disk may come from others.
+        if not is_local:
+            # Load it like any other initial member: others may have parts of it, and can download
+            # their own stages meanwhile.
             record = self.ledger.record
             assert record is not None
-            self.state.admitted(Admitted(record, self._wanted_stage or 0, (), synced=True))
+            self.state.admitted(Admitted(record, self._founding_stage, (), synced=True))
 
     def contacts_found(self, peers: Sequence[PeerID]) -> None:
         """Record possible members that the DHT or the transport has found."""

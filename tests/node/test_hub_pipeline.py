@@ -17,6 +17,7 @@ from murmura.node.run.file import read_run_file
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.hub import with_all_weights
 from murmura.swarm.huggingface.text_model import open_folder
+from murmura.swarm.model_files.folder import shards_by_tensor
 from tests.node.nodes import invite_of
 from tests.node.test_collective import play, train, until
 from tests.swarm.data.corpus.runs import faq, write_rows
@@ -99,3 +100,24 @@ def test_nodes_fetch_their_stages_and_export_adapters_for_the_hub_model(tmp_path
     torch.testing.assert_close(open_folder(tmp_path / "again").module.state_dict(), merged)
     cache(tmp_path)
     torch.testing.assert_close(open_folder(tmp_path / "tuned").module.state_dict(), merged)
+
+
+def test_members_are_admitted_while_the_founder_waits_for_its_weights(tmp_path, serve):
+    model = write_sharded(tmp_path / "model")
+    serve(model, kind="model")
+    new_run(tmp_path)
+    shard = model / shards_by_tensor(model)["model.layers.0.input_layernorm.weight"]
+    shard.rename(tmp_path / "withheld")
+
+    async def script(world):
+        first = await world.node(run=str(tmp_path / "run.toml"), threads=1, nice=0, private=True)
+        second = await world.node(join=invite_of(first), threads=1, nice=0)
+        await second.joining.run_known.wait()
+        services = [await train(world, node) for node in (first, second)]
+        await until(services[1], lambda status: status["device"])
+        await until(services[0], lambda status: "Hub does not provide" in str(status["problems"]))
+        await trio.sleep(1.1 * first.run.deadlines.ceiling_s)
+        (tmp_path / "withheld").rename(shard)
+        await until(services[0], lambda status: status["finished"])
+
+    play(tmp_path, script)

@@ -40,6 +40,15 @@ def wanted_stage(
     return stage if stage in fitting else None
 
 
+def founding_stage(run: RunSpec) -> int:
+    """Return the stage of a founder without a preference.
+
+    Of a Hub model it takes a middle one, which has no embedding to download.
+    """
+    is_download = run.model.published is not None and run.start is None
+    return 1 if is_download and pipeline_of(run).stages > 2 else 0
+
+
 def checkpoint_bytes(run: RunSpec) -> int:
     """Estimate the largest stage's checkpoint. All stages space theirs by it, so they write the same steps."""
     model = run.model.transformer
