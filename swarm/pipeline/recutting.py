@@ -158,37 +158,39 @@ class StageRecutter:
         return reports
 
     async def gather(self, cut: Recut, path: Path) -> Gathered:
-        reached = self._step
-        if self._peer.ledger.record is not None and await self._copy_start(reached, path):
-            gathered = Gathered(cut, reached)
+        step = reached = self._step
+        state = await self._state_at(step) if step else None
+        if state is not None:
+            warnings = await self._write_with_best(path, step, state)
+        elif self._peer.ledger.record is not None and await self._copy_start(step, path):
+            warnings = []
         else:
-            gathered = await self._write_state(cut, reached, path)
-        if self._step != reached:
-            raise NotReadyError("its leader did not pause training: try again")
-        return gathered
-
-    async def _write_state(self, cut: Recut, reached: int, path: Path) -> Gathered:
-        warnings = []
-        step = reached
-        if (state := await self._state_at(reached)) is None:
-            step, state = await trio.to_thread.run_sync(self._last_complete_copy)
+            step, copy = await trio.to_thread.run_sync(self._last_complete_copy)
+            warnings = await self._write_with_best(path, step, copy)
             since = f" from step {reached:,}" if reached > step else ""
             warnings.append(
                 f"A stage's host is missing, so the run returns{since} to its last complete copy,"
                 f" of step {step:,}."
             )
+        if self._step != reached:
+            raise NotReadyError("its leader did not pause training: try again")
+        return Gathered(cut, step, tuple(warnings))
+
+    async def _write_with_best(self, path: Path, step: int, state: dict[str, Tensor]) -> list[str]:
+        """Return warnings for the owner."""
+        warnings = []
         for best in await self._best_candidates(step):
             try:
                 is_current = best.step == step
                 parameters = parameters_in(state) if is_current else await self._retained(best)
-                state |= best_tensors(best, parameters)
+                state = state | best_tensors(best, parameters)
                 break
             except FetchError:
                 warnings.append(
                     f"The model of step {best.step:,} lacks a stage, so it cannot be kept as the best."
                 )
         await trio.to_thread.run_sync(write_tensors, path, state, {"step": step})
-        return Gathered(cut, step, tuple(warnings))
+        return warnings
 
     async def _copy_start(self, step: int, path: Path) -> bool:
         """Return whether the run is still at a start that this node has."""

@@ -9,14 +9,15 @@ import torch
 
 from murmura.node.amendments.store import Store
 from murmura.node.errors import NodeError
-from murmura.protocols.amendments.amendment import CONTINUE
+from murmura.protocols.amendments.amendment import CONTINUE, Recut
+from murmura.protocols.run import run_from_plain
 from murmura.protocols.validation import Validation
 from murmura.swarm.state.best import BestStore
 from murmura.swarm.state.best_files import BestPart, read_history, scan_best
 from murmura.swarm.state.checkpoint import scan
 from murmura.swarm.state.checkpoint_tensors import write_checkpoint
 from murmura.swarm.state.part import PartFacts
-from tests.protocols.test_amendments import EMPTY, RUN, amended, phase
+from tests.protocols.test_amendments import EMPTY, PLAIN, RUN, amended, phase
 
 DATA = replace(RUN.data, sha256="b" * 64)
 
@@ -84,3 +85,12 @@ def test_a_damaged_chain_fails_closed(tmp_path):
     file.write_bytes(file.read_bytes().replace(b"\xa3ban", b"\xa3bun"))
     with pytest.raises(NodeError, match="cannot be read"):
         store.newest()
+
+
+def test_checkpoints_from_before_a_recut_are_read_with_their_own_stages(tmp_path):
+    store = Store(tmp_path, run_from_plain(PLAIN | {"mode": "pipeline"}))
+    (tmp_path / "checkpoints/stage+0").mkdir(parents=True)
+    cut = Recut(layers=(2, 1), hosts=((), ()))
+    store.schedule(amended(store.active(), phase=phase(cut=cut)))
+    store.enter_scheduled()
+    assert [store.run_in(name).table.stages for name in store.checkpoint_folders()] == [2, 3]
