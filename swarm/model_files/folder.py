@@ -136,7 +136,8 @@ def weight_files(folder: Path, version: int = 2, *, partial: bool = False) -> li
             return sorted(folder.glob(f"*.safetensors{SPARSE_SUFFIX}"))
         raise DataError(
             f"{folder} has only the weights of this node's pipeline stage: use a complete copy of the"
-            " model, or run `murmura export --merged PATH` while the nodes are running"
+            " model, or start the nodes; `murmura chat`, `murmura eval` and"
+            " `murmura export --merged PATH` work while they are running"
         )
     present = [path.name for path in folder.iterdir() if path.is_file()]
     names = weights_among(present) if version == 1 else weights_named_by(folder, present)

@@ -132,6 +132,7 @@ def test_only_a_stages_shards_are_fetched_and_the_last_gets_a_tied_embedding(tmp
     play(tmp_path, script)
 
 
+@pytest.mark.slow
 def test_a_download_resumes_after_a_restart_and_from_members(tmp_path, hub):
     async def script(here):
         members = [Member(here, str(stage)) for stage in range(3)]
@@ -165,6 +166,8 @@ def test_a_member_with_a_token_passes_on_what_nobody_stores(tmp_path, hub):
     play(tmp_path, script)
 
 
+@pytest.mark.slow
+@pytest.mark.guard
 def test_wrong_bytes_are_never_kept_even_outside_the_stage(tmp_path, hub):
     async def script(here):
         honest = [await Member(here, str(stage)).host(stage) for stage in range(3)]
