@@ -34,6 +34,7 @@ from murmura.protocols.run.model import ModelDirectory
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.chunk_sources import MemberSource
 from murmura.swarm.files.fetching import FileFetcher
+from murmura.swarm.files.published_file import UNVERIFIED_SUFFIX
 from murmura.swarm.files.published_model import PublishedModel
 from murmura.swarm.files.sparse_model import SparseModel
 from murmura.swarm.hosting.compute import ComputeThread
@@ -134,7 +135,8 @@ class RunFiles:
 
     def _downloads(self) -> set[Path]:
         model = (self._folder / MODEL).glob("*") if model_store.is_downloaded(self._folder) else ()
-        return {path for path in (*model, self._text) if path and path.exists()}
+        kept = (path for path in model if path.suffix != UNVERIFIED_SUFFIX)
+        return {path for path in (*kept, self._text) if path and path.exists()}
 
     async def _fetch_missing(self, codec: ComputeThread) -> None:
         self._left_bytes = self._transfers.config.fetch_max_mb * 1_000_000

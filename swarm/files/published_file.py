@@ -32,7 +32,7 @@ from murmura.swarm.state.manifest import CHUNK_BYTES, Manifest, manifest_untrust
 
 log = logging.getLogger(__name__)
 
-_UNVERIFIED_SUFFIX: Final = ".unverified"
+UNVERIFIED_SUFFIX: Final = ".unverified"
 _MANIFEST_SUFFIX: Final = ".verified"
 _ROOT_BYTES: Final = 32
 _WRONG_HASH_PAUSE_S: Final = 600.0
@@ -52,7 +52,7 @@ class PublishedFile:
         self.path = folder / (named.name + SPARSE_SUFFIX)
         self.manifest: Manifest | None = None
         """Known once this node has seen the whole file with the published hash."""
-        self._download = folder / (named.name + _UNVERIFIED_SUFFIX)
+        self._download = folder / (named.name + UNVERIFIED_SUFFIX)
         self._hub = hub
         self._relay = HubSource(hub.model)
         """Its failures must not pause this node's own downloads."""
