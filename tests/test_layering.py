@@ -42,6 +42,7 @@ STANDS_ON = {
 """Modes that use another one, each with its reason."""
 
 KNOWS_MODES = {
+    "node/create/copies.py": "a pipeline's stages are copied if that fits the link",
     "node/create/fitting.py": "a model that fits no single machine is split into pipeline stages",
     "node/modes.py": "the registry: one line per mode",
     "node/report/measure.py": "a report times a round of the mode that new runs use",

@@ -40,12 +40,6 @@ def advice_on(run: RunSpec, choices: Choices, found: Findings) -> Iterator[str]:
 
 
 def _sharing_advice(choices: Choices, *, pretrained: bool) -> Iterator[str]:
-    if choices.stages > 1 and choices.members < 2 * choices.stages:
-        yield (
-            "Warning: with one machine per stage, the run stops while any machine is away, and"
-            f" losing one machine loses the model. Use {2 * choices.stages} machines, or keep a"
-            " copy with `murmura export PATH`"
-        )
     if choices.experts:
         yield (
             "Experts suit members with different subjects. On alike data, averaging is better:"

@@ -13,6 +13,7 @@ from murmura.node.create.activations import with_activations
 from murmura.node.create.advice import advice_on
 from murmura.node.create.choices import Choices
 from murmura.node.create.conflicts import refuse_conflicts
+from murmura.node.create.copies import with_copies
 from murmura.node.create.corpus import find_corpus, survey_corpus
 from murmura.node.create.drafting import draft_run
 from murmura.node.create.examples import survey_examples
@@ -50,6 +51,8 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
         draft = with_activations(draft, choices, found, say)
     elif choices.upload:
         draft = with_method(draft, found, choices.upload, say)
+    if choices.stages > 1:
+        draft = with_copies(draft, choices, found, say)
     if security:
         draft = draft.with_keys("security", security)
     run = draft.run()

@@ -335,7 +335,7 @@ def is_overtaken(newest: Record, term: int, step: int) -> bool:
 
 
 def leads_to(newest: Record, term: int, step: int) -> bool:
-    """Return whether the state of `newest` descends from a step of a term, or may lead to it."""
+    """Return whether a step of a term is in the history of `newest`, and is not superseded."""
     is_past = term <= newest.epoch and not is_overtaken(newest, term, step)
     return is_past and is_of_history(newest, term, step)
 

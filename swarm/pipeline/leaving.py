@@ -15,7 +15,6 @@ from murmura.swarm.pipeline.peer import PipelinePeer
 
 log = logging.getLogger(__name__)
 
-_POLL_S: Final = 0.1
 _RELEASE_S: Final = 10.0
 """The longest wait for the record that releases a member after its handover."""
 _RELEASE_SHARE: Final = 0.2
@@ -51,13 +50,21 @@ async def leave(
     peer.drain()
     if member is None:
         return None
-    with trio.move_on_after(seconds) as scope:
-        while not left.is_set():
-            if copying is not None and _is_only_host(peer) and _can_copy(copying.core):
-                reserve_s = min(_RELEASE_S, _RELEASE_SHARE * seconds)
-                return await _leave_copy(peer, copying, left, scope.deadline - reserve_s)
-            with trio.move_on_after(_POLL_S):
-                await left.wait()
+    reserve_s = min(_RELEASE_S, _RELEASE_SHARE * seconds) if copying is not None else 0.0
+    is_copying = trio.Event()
+    with trio.move_on_after(seconds - reserve_s) as scope:
+        async with trio.open_nursery() as nursery:
+            if copying is not None:
+                nursery.start_soon(_copy_if_needed, peer, copying, is_copying, scope)
+            await left.wait()
+            scope.cancel()
+    if copying is not None and is_copying.is_set() and not left.is_set():
+        handover = _copied(peer, copying, member.stage)
+        # Also without a copy: the others need a quorum to admit a replacement.
+        peer.give_up_stage()
+        with trio.move_on_after(reserve_s):
+            await left.wait()
+        return handover
     record = peer.ledger.record
     if record is None or record.step == peer.settings.first_step:
         return None
@@ -65,27 +72,27 @@ async def leave(
     return Handover(member.stage, record.step, tuple(replicas))
 
 
-async def _leave_copy(
-    peer: PipelinePeer, copying: Copying, left: trio.Event, until_s: float
-) -> Handover:
-    hosted = peer.state.complete
-    assert hosted is not None
-    with trio.move_on_at(until_s):
+async def _copy_if_needed(
+    peer: PipelinePeer, copying: Copying, is_copying: trio.Event, scope: trio.CancelScope
+) -> None:
+    """Once no replica is left to take over, pass on a copy, and then cancel `scope`."""
+    copying.observe()
+    await copying.until(lambda core: _is_only_host(peer) and _can_copy(core))
+    if copying.core is not None:
+        is_copying.set()
         await peer.come_to_rest()
-        await copying.hand_over(until_s - trio.current_time())
-    holders = tuple(copying.core.recipients) if copying.core is not None else ()
-    if holders:
-        log.info("stage handed over: step=%d members=%d", hosted.version, len(holders))
-    else:
-        log.warning(
-            "only this node has step %d of its stage: to leave for good, use `murmura leave`",
-            hosted.version,
-        )
-    # Also without a copy: the others need a quorum to admit a replacement.
-    peer.give_up_stage()
-    with trio.move_on_after(_RELEASE_S):
-        await left.wait()
-    return Handover(hosted.stage, hosted.version, holders)
+        await copying.hand_over(scope.deadline - trio.current_time())
+        scope.cancel()
+
+
+def _copied(peer: PipelinePeer, copying: Copying, stage: int) -> Handover:
+    core = copying.core
+    if core is not None and core.handover is not None and core.recipients:
+        step = core.handover.round.step
+        log.info("stage handed over: step=%d members=%d", step, len(core.recipients))
+        return Handover(stage, step, tuple(core.recipients))
+    log.warning("no member has taken this stage's last state: `murmura leave` has no deadline")
+    return Handover(stage, peer.ledger.tally.step - 1, ())
 
 
 def _is_only_host(peer: PipelinePeer) -> bool:

@@ -211,6 +211,8 @@ def test_after_all_have_stopped_the_run_resumes_without_one(cluster, third):
         async with trio.open_nursery() as nursery:
             for host in await cluster.begin("abc"):
                 nursery.start_soon(host.node.training.drain, 600.0)
+            began_s = trio.current_time()
+        assert trio.current_time() - began_s < 50, "nobody is left to wait for"
         cluster.hosts.clear()
 
     async def morning():

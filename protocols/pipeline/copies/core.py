@@ -18,7 +18,7 @@ import random
 from collections.abc import Iterable, Iterator
 from typing import Final, assert_never
 
-from murmura.protocols.core import Received, Send
+from murmura.protocols.core import Received, Send, Tick
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.backoff import Backoff
 from murmura.protocols.pipeline.copies.events import (
@@ -157,6 +157,8 @@ class Copies:
         """Handle one event, and return its effects in order."""
         effects: list[Effect] = []
         match event:
+            case Tick():
+                pass
             case Observed():
                 self._situation = event.situation
             case Received():

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from murmura.protocols.core import Received, Send
+from murmura.protocols.core import Received, Send, Tick
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.copies.messages import Copy
 from murmura.protocols.pipeline.copies.pacing import ASSUMED_BYTES_PER_S
@@ -76,7 +76,7 @@ class HandoverWanted:
     seconds: float
 
 
-Event: TypeAlias = Observed | Received | Captured | Downloaded | Damaged | HandoverWanted
+Event: TypeAlias = Tick | Observed | Received | Captured | Downloaded | Damaged | HandoverWanted
 
 
 # --- effects ---

@@ -10,7 +10,7 @@ from typing import Final, Protocol, assert_never
 
 import trio
 
-from murmura.protocols.core import Received, Send
+from murmura.protocols.core import Received, Send, Tick
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.pipeline.copies.core import Copies
 from murmura.protocols.pipeline.copies.events import (
@@ -129,7 +129,10 @@ class Copying:
     def observe(self) -> None:
         """Update the core's view of this member."""
         situation = self._situation()
-        if self.core is None or self._nursery is None or situation is None:
+        if self.core is None or self._nursery is None:
+            return
+        if situation is None:  # evicted: the other members' inventories must still expire
+            self._feed(Tick(trio.current_time()))
             return
         if situation.record.epoch != self.core.holdings.situation.record.epoch:
             self._nursery.cancel_scope.cancel()

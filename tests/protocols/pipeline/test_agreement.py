@@ -21,6 +21,7 @@ from murmura.protocols.pipeline.events import (
     ReduceFailed,
     ReduceFinished,
     Spread,
+    StageGivenUp,
     StartReduce,
     StateLoaded,
     StopWanted,
@@ -674,6 +675,24 @@ def test_the_last_copy_of_a_stage_stays_until_another_member_has_it() -> None:
     swarm.handle(moved, StateLoaded(swarm.now_s))
     swarm.pass_time(5.0)
     assert swarm.did(only, Expelled) == [Expelled("left", let_go=True)]
+
+
+@pytest.mark.parametrize("counted", [0, 1, ALL])
+@pytest.mark.parametrize("leads", [True, False])
+def test_a_last_replica_that_gives_up_its_stage_is_released(leads: bool, counted: int) -> None:
+    swarm = joined(2, stages=2)
+    leaver, other = swarm.ids if leads else reversed(swarm.ids)
+    for peer in swarm.ids:
+        swarm.count(peer, ALL)
+    swarm.handle(leaver, DrainWanted(swarm.now_s))
+    swarm.handle(leaver, StopWanted(swarm.now_s))
+    swarm.count(other, ALL)
+    swarm.count(leaver, counted)
+    swarm.pass_time(1.0)
+    assert swarm.ledgers[leaver].asked_to_stay
+    swarm.handle(leaver, StageGivenUp(swarm.now_s))
+    assert swarm.did(leaver, Expelled) == [Expelled("left", let_go=True)]
+    assert (newest(swarm, other).step, list(newest(swarm, other).view)) == (1, [other])
 
 
 def test_a_member_given_up_for_dead_does_not_count_as_another_holder() -> None:

@@ -68,6 +68,11 @@ def merge() -> Merge:
 # --- which one stays ---
 
 
+def test_a_replaced_host_with_a_quorum_of_its_own_does_not_end_the_run() -> None:
+    assert not gives_way(left(500), record(0, 110, 2), speaker=IDS[2])
+    assert gives_way(left(105), record(0, 110, 2), speaker=IDS[2])
+
+
 def test_the_shorter_history_gives_way_and_the_longer_does_not() -> None:
     assert gives_way(left(120), right(121), speaker=IDS[2])
     assert not gives_way(right(121), left(120), speaker=IDS[0])

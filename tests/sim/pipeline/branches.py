@@ -47,6 +47,7 @@ _EXCUSED: Final = {
     "leader.Leader.progressed: if self.phase is Phase.REDUCING: no": _LARGE,
     "leases.Leases.extend: for microbatch in ids_of(ids & self._held_by_any): yes": _LARGE,
     "leases.Leases.extend: for microbatch in ids_of(ids & self._held_by_any): no": _LARGE,
+    "member.Ledger.handle: case StageGivenUp(): yes": "these runs keep no copies; a unit test does",
     "member.Ledger.handle: case Progressed(): yes": _LARGE,
     "member.Ledger.handle: if self.lead is not None: yes": _LARGE,
     "member.Ledger.handle: if self.lead is not None: no": _LARGE,

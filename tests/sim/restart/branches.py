@@ -24,6 +24,7 @@ _EXCUSED: Final = {
     "restart.Restart._propose: if self._why_not(record) is not None: yes": _ONE_RECORD,
     "restart.Restart._tick: if now_s < self._next_beat_s: yes": "the simulated clock wakes a core when it wished to be woken",
     "restart.Restart._counts: if offer.step > self._settings.steps or offer.stage >= self._settings.stages: yes": _MALFORMED,
+    "restart.Restart._plan: if plan is not None and self._may_lack_stages(): yes": "only with copies, as in tests.sim.copies",
     "restart.Restart._ends: if self._is_impossible(record): yes": _MALFORMED,
     "merge.Merge.told: if shape_problem(theirs, stages=self._stages) is not None or peer not in theirs.view: yes": _MALFORMED,
 }  # fmt: skip

@@ -1,0 +1,153 @@
+"""What a member believes about copies, and how fast it sends them. `tests.sim.copies` has the rest."""
+
+from __future__ import annotations
+
+import math
+import random
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from murmura.node.host.identity import Identity, verify_signature
+from murmura.protocols.core import Received
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.pipeline.copies.core import Copies
+from murmura.protocols.pipeline.copies.events import (
+    Capture,
+    Captured,
+    Download,
+    Downloaded,
+    HandoverWanted,
+    Observed,
+    Situation,
+)
+from murmura.protocols.pipeline.copies.messages import (
+    Certificate,
+    Copy,
+    Inventory,
+    Round,
+    decode_copy_message_untrusted,
+    encode_copy_message,
+)
+from murmura.protocols.pipeline.copies.pacing import Pacer
+from murmura.protocols.pipeline.view import Ballot, Member, Record
+from murmura.protocols.schema import encode
+from tests.protocols.pipeline.swarm import SETTINGS
+
+KEYS = [Identity(bytes([number] * 32)) for number in range(3)]
+LEADER, ME, OTHER = (key.peer_id for key in KEYS)
+MEMBERS = tuple(Member(key.peer_id, 1, stage, 0) for stage, key in enumerate(KEYS))
+RECORD = Record(index=9, step=7, lead=LEADER, members=MEMBERS, reduced_at=Ballot(0, LEADER))
+LINK = 2.5e6
+SITUATION = Situation(
+    record=RECORD,
+    leader=LEADER,
+    built=1,
+    synced=True,
+    state=RECORD,
+    state_bytes=100_000_000,
+    link_bytes_per_s=LINK,
+)
+
+
+def copy_of(stage, record=RECORD):
+    return Copy(Round.of(record), stage, "exact", bytes([stage] * 32), 1000)
+
+
+def member(*held):
+    return Copies(ME, replace(SETTINGS, stages=3), SITUATION, held, random.Random(0))
+
+
+def only(kind, effects):
+    return [effect for effect in effects if isinstance(effect, kind)]
+
+
+def test_only_the_host_of_a_stage_can_certify_its_copy():
+    def signed(key, **changes):
+        plain = Certificate(copy=copy_of(2), record=RECORD, author=key.peer_id, made_unix_s=1.0)
+        plain = replace(plain, **changes)
+        return replace(plain, signature=key.sign(plain.statement(b"run")))
+
+    def problem(certificate, origin=b"run"):
+        return certificate.problem(origin, verify_signature)
+
+    honest = signed(KEYS[2])
+    assert problem(honest) is None
+    assert "signature" in problem(honest, b"another run")
+    assert "signature" in problem(replace(honest, copy=replace(honest.copy, root=bytes(32))))
+    assert "did not host" in problem(signed(KEYS[1]))
+    invented = replace(RECORD, members=(Member(ME, 1, 2, 0),))
+    assert "record" in problem(signed(KEYS[1], record=invented))
+
+
+@pytest.mark.parametrize(("sender", "believed"), [(LEADER, True), (OTHER, False)])
+def test_only_the_leader_can_vouch_for_an_unknown_step(sender, believed):
+    copies = tuple(copy_of(stage, replace(RECORD, step=5)) for stage in range(3))
+    effects = member().handle(Received(0.0, sender, Inventory(copies=copies)))
+    assert bool(only(Download, effects)) == believed
+
+
+def test_a_failed_download_is_repeated_from_another_holder():
+    core = member(copy_of(0), copy_of(1))
+    offer = Inventory(copies=(copy_of(2),))
+    (first,) = only(Download, core.handle(Received(0.0, OTHER, offer)))
+    assert not only(Download, core.handle(Received(0.0, LEADER, offer)))
+    again = only(Download, core.handle(Downloaded(1.0, first, ok=False)))
+    assert again == [Download(LEADER, copy_of(2))]
+
+
+@pytest.mark.parametrize(("seconds", "compact"), [(10.0, True), (math.inf, False)])
+def test_a_handover_is_exact_if_there_is_time_and_outlasts_a_full_disk(seconds, compact):
+    core = member()
+    expected = [Capture(record=RECORD, compact=compact, best=True)]
+    assert only(Capture, core.handle(HandoverWanted(0.0, seconds))) == expected
+    assert not only(Capture, core.handle(Captured(1.0, ())))
+    assert only(Capture, core.handle(Observed(9.0, SITUATION))) == expected
+
+
+def test_leaving_for_good_waits_until_another_member_has_the_pretrained_weights():
+    core = member()
+    core.handle(HandoverWanted(0.0, math.inf))
+    core.handle(Captured(0.0, (copy_of(1),)))
+    for weights in ((2,), (1, 2)):
+        core.handle(Received(1.0, OTHER, Inventory(copies=(copy_of(1),), weights=weights)))
+        assert core.is_handed_over == (1 in weights)
+
+
+@pytest.mark.parametrize(
+    ("limit", "link", "round_trip_s", "share_min"),
+    [(LINK, LINK, 0.05, 0.09), (None, LINK, 0.05, 0.08), (None, LINK / 10, 0.3, 0.07)],
+)
+def test_copies_take_a_tenth_of_the_link_in_short_pieces(limit, link, round_trip_s, share_min):
+    """Two readers, on a link that is busy with activations 65 % of the time."""
+    rng = random.Random(0)
+    pacer = Pacer(limit)
+    asks_s = {LEADER: 0.0, OTHER: 0.0}
+    sizes = []
+    while (now_s := min(asks_s.values())) < 900:
+        reader = min(asks_s, key=asks_s.get)
+        send_s, size = pacer.next_piece(now_s, reader, 10**9, paced=True)
+        pacer.sent(send_s, reader, size, last=False)
+        queued_s = rng.uniform(0, 0.1) * (rng.random() < 0.65)
+        asks_s[reader] = send_s + queued_s + size / link + round_trip_s
+        sizes.append(size)
+    assert share_min < pacer.sent_bytes / now_s / link <= 0.1
+    assert max(sizes[2:]) / link < 2 * max(0.1, round_trip_s)
+
+
+PLAIN = st.none() | st.booleans() | st.integers(-1, 2**40) | st.floats() | st.binary(max_size=2)
+COPIES = st.builds(lambda stage: encode(copy_of(stage)), st.integers(0, 4))
+VALUES = PLAIN | COPIES | st.lists(PLAIN | COPIES, max_size=3)
+
+
+@settings(max_examples=60)
+@given(st.sampled_from(sorted(encode(Inventory()))), VALUES)
+def test_any_inventory_is_refused_or_handled(key, value):
+    message = encode_copy_message(Inventory(copies=(copy_of(0),)))
+    message["body"][key] = value
+    with suppress(RemoteProtocolError):
+        effects = member().handle(Received(0.0, LEADER, decode_copy_message_untrusted(message)))
+        assert all(download.copy.stage < 3 for download in only(Download, effects))
