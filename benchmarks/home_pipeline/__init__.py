@@ -1,0 +1,1 @@
+"""A pipeline of three machines on home links."""

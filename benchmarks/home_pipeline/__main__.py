@@ -1,0 +1,93 @@
+"""A 32B model's pipeline on three home links: `python -m benchmarks.home_pipeline --json`.
+
+GPUs and links are emulated; docs/results.md describes the method. Needs the extra `huggingface`, two
+idle cores and 16 GB of memory. Without --quality, it also needs root, iproute2 and nftables.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from benchmarks.bounds import outside
+from benchmarks.home_pipeline import download, model, quality, scenarios
+from benchmarks.workers import processor
+from tests.processes import homes
+
+AT_LEAST: Final = {"utilization": 0.8, "unequal_efficiency": 0.9}
+AT_MOST: Final = {
+    "bytes_per_token": 2900,
+    "plan_error": 0.2,
+    "steps_lost_on_stop": 0,
+    "minutes_lost_on_crash": 30,
+    "copy_link_share": 0.1,
+    "founder_download_share": 0.5,
+}
+QUALITY_AT_LEAST: Final = {"gain_ratio_to_exact": 0.97}
+
+
+@click.command(help=__doc__)
+@click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
+@click.option(
+    "--quality", "of_quality", is_flag=True, help="Compare 4 bits with exact activations instead."
+)
+@click.option(
+    "--data",
+    type=click.Path(path_type=Path),
+    help="For --quality: a directory with GSM8K's train.jsonl and test.jsonl.",
+)
+@click.option(
+    "--model",
+    "name",
+    default="HuggingFaceTB/SmolLM2-135M-Instruct",
+    show_default=True,
+    help="For --quality: a Hugging Face Hub name or a directory.",
+)
+@click.option(
+    "--keep", type=click.Path(path_type=Path), help="A new directory for logs and checkpoints."
+)
+def main(
+    *, as_json: bool, of_quality: bool, data: Path | None, name: str, keep: Path | None
+) -> None:
+    """Measure, print, and exit 1 if a figure misses its bound."""
+    if of_quality != (data is not None):
+        raise click.UsageError("--quality and --data DIR need each other")
+    started_s = time.monotonic()
+    with tempfile.TemporaryDirectory(prefix="murmura-") as temporary:  # sockets need a short path
+        folder = (keep or Path(temporary)).absolute()
+        folder.mkdir(exist_ok=True)
+        found = _measure(folder) if data is None else quality.measure(folder, data, name)
+    broken = (
+        outside(found, QUALITY_AT_LEAST, {}) if of_quality else outside(found, AT_LEAST, AT_MOST)
+    )
+    result = {key: round(v, 4) if isinstance(v, float) else v for key, v in found.items()}
+    seconds = round(time.monotonic() - started_s)
+    print(json.dumps(result | {"seconds": seconds, "ok": not broken, **processor()}))
+    for line in broken:
+        click.echo(line, err=True)
+    sys.exit(1 if broken else 0)
+
+
+def _measure(folder: Path) -> dict[str, Any]:
+    if problem := homes.missing():
+        raise click.ClickException(f"the home links cannot be emulated: {problem}")
+    model.write_inputs(folder)
+    equal = scenarios.equal_machines(folder, steps=4)
+    return {
+        **equal,
+        **scenarios.unequal_machines(folder, steps=2, equal=equal),
+        **scenarios.founder_leaves(folder / "small"),
+        **download.measure(folder / "download"),
+        "gpu": "emulated",
+        "links": "emulated",
+    }
+
+
+if __name__ == "__main__":
+    main()

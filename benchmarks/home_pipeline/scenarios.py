@@ -1,0 +1,130 @@
+"""The runs that are measured: equal machines, unequal ones, and a host that leaves for good."""
+
+from __future__ import annotations
+
+import subprocess
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, Final
+
+from benchmarks.home_pipeline import model
+from benchmarks.home_pipeline.model import CONTEXT, LAYERS, STAGES, UPLOAD_MBIT_S
+from benchmarks.home_pipeline.team import USUAL, Reading, open_team, wait
+from murmura.node.control.local import MURMURA, LocalNode
+from murmura.node.run.file import read_run_file
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.swarm.pipeline.recovery.journal import JOURNAL, read_journal
+
+_TFLOPS: Final = 20.0
+_EQUAL: Final = (_TFLOPS,) * STAGES
+_UNEQUAL: Final = (30.0, 15.0, 15.0)
+"""The same total, so that the links are as busy as with equal machines."""
+_FAST_MBIT_S: Final = 10_000
+
+
+def equal_machines(folder: Path, steps: int) -> dict[str, Any]:
+    """Measure whole steps after the first, which also validates."""
+    run_file = model.write_run(folder, "equal")
+    pipeline = pipeline_of(read_run_file(run_file))
+    with open_team(run_file, _EQUAL) as team:
+        first, *_, last = (team.next_step() for _ in range(steps + 1))
+    step_s = (last.at_s - first.at_s) / (last.step - first.step)
+    samples = pipeline.microbatches * pipeline.sequences
+    planned = model.planned_samples_per_second(run_file, _TFLOPS)
+    sent_bytes = last.wire_bytes - first.wire_bytes - sum(_copy_bytes(first, last))
+    crossings = (last.step - first.step) * samples * CONTEXT * 2 * (STAGES - 1)
+    return {
+        "utilization": samples
+        * model.stage_seconds(LAYERS, is_last=True, tflops=sum(_EQUAL))
+        / step_s,
+        "bytes_per_token": round(sent_bytes / crossings),
+        "plan_error": abs(planned * step_s / samples - 1),
+        **copy_figures(first, last),
+        "step_seconds": step_s,
+        "activations": pipeline.activations,
+        "microbatches": pipeline.microbatches,
+        "layers": pipeline.layers,
+    }
+
+
+def copy_figures(first: Reading, last: Reading) -> dict[str, float]:
+    """A complete copy is oldest just before the next is complete: two uploads and a step later."""
+    seconds = last.at_s - first.at_s
+    rates = [max(1, sent) / seconds for sent in _copy_bytes(first, last)]
+    sizes = [status["copy_size_bytes"] * status["copy_recipients"] for status in last.sections]
+    upload_s = max(size / rate for size, rate in zip(sizes, rates, strict=True))
+    return {
+        "minutes_lost_on_crash": (2 * upload_s + seconds / (last.step - first.step)) / 60,
+        "copy_link_share": max(rates) / (UPLOAD_MBIT_S * 1e6 / 8),
+        "copy_megabytes": sum(status["copy_size_bytes"] for status in last.sections) / 1e6,
+    }
+
+
+def _copy_bytes(first: Reading, last: Reading) -> list[int]:
+    pairs = zip(first.sections, last.sections, strict=True)
+    return [after["copy_bytes_sent"] - before["copy_bytes_sent"] for before, after in pairs]
+
+
+def unequal_machines(folder: Path, steps: int, equal: dict[str, Any]) -> dict[str, Any]:
+    """Start with even stages, and recut after one step. The links are fast while the state moves.
+
+    The best cut's step is that of the equal machines, scaled by the ratio of the slowest stages.
+    """
+    with open_team(model.write_run(folder, "unequal"), _UNEQUAL) as team:
+        team.next_step()
+        wait(team.nodes[0], lambda status: status.get("recut"))
+        team.limit_uploads(_FAST_MBIT_S)
+        _murmura(team.nodes[0], "amend", "--recut")
+        for node in team.nodes:
+            wait(node, lambda status: status.get("synced") and _layers(status) != equal["layers"])
+        team.limit_uploads()
+        first, *_, last = (team.next_step() for _ in range(steps + 1))
+    step_s = (last.at_s - first.at_s) / (last.step - first.step)
+    scale = model.best_cut_seconds(_UNEQUAL) / model.slowest_seconds(equal["layers"], _EQUAL)
+    return {
+        "unequal_efficiency": equal["step_seconds"] * scale / step_s,
+        "unequal_utilization": equal["utilization"] * equal["step_seconds"] / step_s,
+        "unequal_layers": _layers(last.sections[0]),
+    }
+
+
+def _layers(status: dict[str, Any]) -> tuple[int, ...]:
+    return tuple(stage["layers"] for stage in status["stages"])
+
+
+def founder_leaves(folder: Path) -> dict[str, int]:
+    """A small model really trains on loopback. A replacement starts after the founder has gone."""
+    model.write_inputs(folder, width=64, layers=STAGES)
+    run_file = model.write_run(folder, "leave", "--lora", "4", "--context", "64")
+    with ExitStack() as stack:
+
+        def start(number: int, *role: str) -> LocalNode:
+            node = stack.enter_context(LocalNode(model.state_dir(run_file, number), *role, *USUAL))
+            node.wait_ready()
+            return node
+
+        def join(number: int, member: LocalNode) -> LocalNode:
+            invite = member.ask("invite")["invite"]
+            return start(number, "--join", invite, "--model", str(folder / "model"))
+
+        founder = start(0, "--run", str(run_file), "--private")
+        witness, _ = join(1, founder), join(2, founder)
+        wait(witness, lambda status: status["step"] >= 5)
+        _murmura(founder, "leave")
+        left_at = wait(witness, bool)["step"]
+        join(3, witness)
+        wait(witness, lambda status: status["step"] > left_at + 3)
+    return {"steps_lost_on_stop": _repeated_steps(witness)}
+
+
+def _murmura(node: LocalNode, *words: str) -> None:
+    command = [*MURMURA, *words, "--state-dir", str(node.log.parent)]
+    subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, check=True)
+
+
+def _repeated_steps(node: LocalNode) -> int:
+    """Count the steps that the node saw committed more than once, also in abandoned histories."""
+    journals = node.log.parent.rglob(f"{JOURNAL}*")
+    records = {(r.epoch, r.step) for path in journals for r in read_journal(path) if r.commits_step}
+    assert records
+    return len(records) - len({step for _, step in records})
