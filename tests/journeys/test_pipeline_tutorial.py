@@ -1,0 +1,71 @@
+"""docs/tutorial-pipeline.md: three members tune a Hub model, one leaves for good, and the others finish."""
+
+import re
+import shutil
+
+import pytest
+
+from benchmarks.pretraining import local_hub
+from tests.journeys.pages import blocks, commands
+from tests.journeys.steps import edit_run_file, stop
+from tests.swarm.huggingface.families import write_family
+
+pytestmark = pytest.mark.process
+
+PAGE = "docs/tutorial-pipeline.md"
+ANSWERS = {"When do you open?": "At nine.", "Where is it?": "By the sea."}
+STEPS = 300
+
+
+@pytest.fixture
+def base(machines, tmp_path):
+    """A tiny model, which the machines can get only from a stand-in for the Hub."""
+    folder = write_family(
+        "smollm2", tmp_path / "base", num_hidden_layers=4, initializer_range=0.2, pad_token_id=None
+    )
+    with local_hub.serving(folder, local_hub.published_hashes(folder), "model") as hub:
+        for machine in machines:
+            machine.environment |= hub.environ(machine.home / "hub")
+        yield folder
+
+
+def write_run(owner, new):
+    rows = [f"{q}{'?' * n},{a}" for n in range(10) for q, a in ANSWERS.items()]
+    (owner.home / "faq.csv").write_text("\n".join(["question,answer", *rows]))
+    owner.run(new.replace("HuggingFaceTB/SmolLM2-1.7B", f"{local_hub.MODEL} --batch 3"))
+    edit_run_file(owner, steps=STEPS)
+
+
+@pytest.mark.parametrize("machines", [3], indirect=True)
+def test_two_members_finish_what_three_began(machines, base):
+    new, plan, start, invite, join, status, leave, recut, *finish = commands(PAGE)
+    evaluate, halt, export = finish
+    owner, friend, leaver = machines
+    write_run(owner, new)
+    assert "limit" in owner.run(plan)
+
+    first = owner.start(start)
+    first.expect("murmura invite")
+    code = owner.run(invite).strip()
+    second, third = friend.start(join, code), leaver.start(join, code)
+    third.reaches("step")
+    handed_over = int(re.search(r"handed over stage \d at step (\d+)", leaver.run(leave))[1])
+    assert third.wait() == 0
+    shutil.rmtree(leaver.home)
+    assert handed_over < STEPS
+    second.until(lambda: "murmura amend --recut" in friend.attempt(status).stdout, every_s=1.0)
+
+    assert f"step {handed_over}" in owner.run(recut)
+    for node in first, second:
+        assert node.reaches("finished")["members_by_stage"] == [1, 1]
+    assert "8 of 8" in friend.run(evaluate)
+    friend.run(halt)
+    assert second.wait() == 0
+    stop(first)
+    shutil.rmtree(owner.home)
+
+    friend.run(export)
+    shutil.copytree(base, friend.home / local_hub.MODEL)
+    (program,) = blocks(PAGE, "python")
+    asked = "".join(program.replace("When do you open?", question) for question in ANSWERS)
+    assert friend.run_python(asked).splitlines() == list(ANSWERS.values())
