@@ -73,13 +73,13 @@ def bottleneck_of(run: RunSpec, stages: Sequence[Mapping[PeerID, Timing]]) -> Bo
             "microbatches",
             f"too few microbatches: {microbatches} per step cannot keep"
             f" {counted(sum(map(len, stages)), 'host')} busy; create the next run with a larger"
-            " --batch",
+            " `murmura new PATH --batch N`",
         )
     if busiest < _DOMINANT:
         return Bottleneck(
             "network",
             f"waiting for the network: no stage computes more than {busiest:.0%} of the time; use"
-            " faster links, or create the next run with a larger --batch",
+            " faster links, or create the next run with a larger `murmura new PATH --batch N`",
         )
     stage = shares.index(busiest)
     return Bottleneck(
@@ -96,5 +96,5 @@ def _link(run: RunSpec, stage: int, sender: PeerID, share: float) -> Bottleneck:
         " give that node more bandwidth"
     )
     if pipeline_of(run).activations != "int4":
-        text += ", or create the next run with --upload, which compresses more"
+        text += ", or create the next run with `murmura new PATH --upload RATE`"
     return Bottleneck("link", text, stage, sender)
