@@ -91,7 +91,8 @@ def _copied(peer: PipelinePeer, copying: Copying, stage: int) -> Handover:
         step = core.handover.round.step
         log.info("stage handed over: step=%d members=%d", step, len(core.recipients))
         return Handover(stage, step, tuple(core.recipients))
-    log.warning("no member has taken this stage's last state: `murmura leave` has no deadline")
+    if core is not None and core.holdings.staying:  # otherwise all stop or restart together
+        log.warning("no member has taken this stage's last state: `murmura leave` has no deadline")
     return Handover(stage, peer.ledger.tally.step - 1, ())
 
 

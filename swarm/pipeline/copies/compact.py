@@ -20,8 +20,8 @@ from murmura.swarm.hosting.module import BUFFERS, PARAMETERS, SCALARS, STEP
 
 _FIRST: Final = "exp_avg"
 _SECOND: Final = "exp_avg_sq"
-ROWS: Final = "rows"
-COLUMNS: Final = "columns"
+_ROWS: Final = "rows"
+_COLUMNS: Final = "columns"
 
 
 def compact(state: Mapping[str, Tensor], *, rounded: bool) -> dict[str, Tensor]:
@@ -36,9 +36,10 @@ def compact(state: Mapping[str, Tensor], *, rounded: bool) -> dict[str, Tensor]:
         parameter = parameters[name]
         matrix = _as_matrix(second).float()
         rows = matrix.mean(dim=1)
+        rows /= rows.mean().clamp(min=torch.finfo(rows.dtype).tiny)
         found[f"{PARAMETERS}/{name}"] = parameter.bfloat16() if rounded else parameter
-        found[f"{ROWS}/{name}"] = rows / rows.mean().clamp(min=torch.finfo(rows.dtype).tiny)
-        found[f"{COLUMNS}/{name}"] = matrix.mean(dim=0)
+        found[f"{_ROWS}/{name}"] = rows.bfloat16()
+        found[f"{_COLUMNS}/{name}"] = matrix.mean(dim=0).bfloat16()
     return found
 
 
@@ -48,7 +49,9 @@ def expand(tensors: Mapping[str, Tensor], dtype: torch.dtype, state_bits: int) -
     layout = _layout(parameters)
     second = torch.empty(layout.elements, dtype=dtype)
     for name, view in layout.views(second).items():
-        product = torch.outer(tensors[f"{ROWS}/{name}"], tensors[f"{COLUMNS}/{name}"])
+        product = torch.outer(
+            tensors[f"{_ROWS}/{name}"].float(), tensors[f"{_COLUMNS}/{name}"].float()
+        )
         _as_matrix(view).copy_(product.abs_())
     state = _unchanged(tensors)
     if state_bits == 8:
@@ -69,7 +72,7 @@ def state_shapes(
         shapes[f"{PARAMETERS}/{name}"] = shape
         if is_compact:
             rows, columns = _as_matrix(torch.empty(shape, device="meta")).shape
-            shapes |= {f"{ROWS}/{name}": (rows,), f"{COLUMNS}/{name}": (columns,)}
+            shapes |= {f"{_ROWS}/{name}": (rows,), f"{_COLUMNS}/{name}": (columns,)}
         else:
             shapes |= {f"{_FIRST}/{name}": shape, f"{_SECOND}/{name}": shape}
     return shapes
