@@ -6,7 +6,7 @@ import gc
 import math
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import AbstractContextManager, ExitStack, closing
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -101,6 +101,10 @@ def evaluate_stages(paths: Paths, request: Request, display: Display) -> dict[st
             if stages is None or not stages.run.model.has_tokenizer:
                 return None
             model = StagedModel.of(stages, stack.enter_context(stages.holding()))
+            request = replace(request, before=request.before and has_weights(model.folder))
+            if request.before:  # a host of an earlier release refuses this
+                with closing(replace(model, step=None).session()) as session:
+                    session.losses([0, 0])
         except ControlError as error:
             display.say(
                 f"The stages cannot evaluate, so this needs the whole model: {error.reason}"
@@ -123,9 +127,9 @@ def _evaluate_staged(
             scorer = StagedScorer(scored, request.batch, advance)
             return {name: scorer.measure(part) for name, part in chosen.items()}
 
-    has_base = request.before and has_weights(model.folder)
-    after = results("evaluating after tuning" if has_base else "evaluating", model)
-    before = results("evaluating before tuning", replace(model, step=None)) if has_base else None
+    after = results("evaluating after tuning" if request.before else "evaluating", model)
+    untuned = replace(model, step=None)
+    before = results("evaluating before tuning", untuned) if request.before else None
     report = _report(rows, chosen, _question_texts(model, chosen), after, before)
     return {"run": model.run, "step": model.step, **report, "loss_unit": model.unit}
 

@@ -11,6 +11,8 @@ from murmura.node.control.handlers.generating import generation_commands
 from murmura.node.control.server import ControlServer, listen
 from murmura.node.evaluation.evaluating import Display, Request, evaluate, evaluate_stages
 from murmura.node.run.last_run import keep_last_run
+from murmura.protocols.staged_inference.sessions import RefusedError
+from murmura.swarm.staged_inference.decoder import Decoder
 from tests.node.nodes import invite_of, open_world
 from tests.node.test_collective import train, until
 from tests.node.test_huggingface import write_run
@@ -24,8 +26,14 @@ REQUEST = Request(
 )
 
 
+def refuse(decoder, hosted):
+    raise RefusedError("bad-request", "an earlier release")
+
+
 @pytest.mark.parametrize("rank", [0, 4], ids=["whole", "adapters"])
-def test_the_stages_score_like_the_export_before_and_after_tuning(tmp_path_factory, rank):
+def test_the_stages_score_like_the_export_before_and_after_tuning(
+    tmp_path_factory, monkeypatch, rank
+):
     folder = tmp_path_factory.mktemp("eval")
     make_folder(folder / "model", tie_word_embeddings=True, max_position_embeddings=256)
     run_file = write_run(folder, "pipeline", stages=2, rank=rank)
@@ -44,6 +52,9 @@ def test_the_stages_score_like_the_export_before_and_after_tuning(tmp_path_facto
         world.nursery.start_soon(
             ControlServer(generation_commands(first)).serve, listen(paths.socket)
         )
+        with monkeypatch.context() as patch:
+            patch.setattr(Decoder, "_untuned", refuse)
+            assert await trio.to_thread.run_sync(evaluate_stages, paths, REQUEST, display) is None
         return paths, await trio.to_thread.run_sync(evaluate_stages, paths, REQUEST, display)
 
     async def main():
