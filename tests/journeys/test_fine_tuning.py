@@ -24,6 +24,8 @@ def test_a_joiner_with_neither_model_nor_text_takes_the_model_home(machines, spl
     assert created.returncode == 0, created.stderr
     check_report(created.stderr)
     run_file = edit_run_file(founder, steps=35, peers_to_start=2)
+    # On so few validation rows, 8-bit activations move the loss by almost the tolerance below.
+    run_file.write_text(run_file.read_text().replace('= "int8"', '= "exact"'))
 
     first = founder.start(start)
     first.expect("murmura invite")
@@ -38,12 +40,7 @@ def test_a_joiner_with_neither_model_nor_text_takes_the_model_home(machines, spl
     live = (joiner.home / "tuned").rename(joiner.home / "live")
     stop(first, second)
 
-    also = f" --also {founder.home}/.local/state/murmura" if split else ""
-    if split:
-        refused = joiner.attempt(export)
-        assert refused.returncode == 1
-        assert "on other machines: stage/0" in refused.stderr
-    joiner.run(export + also)
+    joiner.run(export)  # a pipeline's other stage comes from this machine's copies
     tuned = joiner.home / "tuned"
     assert contents(tuned) == contents(live)
     assert answer_loss(tuned, run_file, faq) == pytest.approx(reported, abs=1e-3)
@@ -51,7 +48,7 @@ def test_a_joiner_with_neither_model_nor_text_takes_the_model_home(machines, spl
     assert status["initial_held_out_loss"] == pytest.approx(untuned, abs=1e-3)
     assert reported < untuned - 0.05
 
-    joiner.run(f"murmura export best/ --best{also}")
+    joiner.run("murmura export best/ --best")
     best = answer_loss(joiner.home / "best", run_file, faq)
     listed = re.search(r"validation loss (\S+)  best", joiner.run("murmura checkpoints list"))
     assert float(listed[1]) == pytest.approx(best, abs=1e-3)
