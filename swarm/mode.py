@@ -172,6 +172,10 @@ class RunContext:
     """Whether a part of this size fits in this node's memory."""
     fetch_weights: Callable[[Cut], Awaitable[None]] | None = None
     """Waits until a stage's pretrained weights are on disk; None if all are."""
+    can_fetch_weights: Callable[[Cut], Awaitable[bool]] | None = None
+    """Whether `fetch_weights` would find a source for them now."""
+    is_downloading: Callable[[], bool] = lambda: False
+    """Whether a download of the run's files is advancing."""
     ended: Callable[[], Awaitable[None]] = trio.sleep_forever
     """Waits until the run is reported finished, so that a node without data can fetch the model."""
     has_begun: Callable[[], bool] = lambda: False

@@ -175,6 +175,12 @@ class RunFiles:
                 self._advanced_s = -math.inf
             self._told("loading the weights of its stage")
 
+    async def is_stage_served(self, cut: Cut) -> bool:
+        """Tell whether this node, members or the Hub have its weights. Raises DataError, OSError."""
+        if not isinstance(sparse := self._sparse, SparseModel):
+            return True
+        return await sparse.is_served(cut, await self._transfers.shuffled_peers())
+
     async def fetch_all_weights(self) -> None:
         """Complete a pipeline's base model, to merge adapters into it. Raises DataError, OSError."""
         if self._sparse is not None:

@@ -43,6 +43,8 @@ def build_services(participation: Participation) -> Iterable[Service]:
         fitting_stages=fitting_stages(run, machine.config),
         can_hold=can_hold(run, machine.config),
         fetch_weights=files.fetch_stage,
+        can_fetch_weights=files.is_stage_served,
+        is_downloading=lambda: files.is_downloading,
         ended=files.end.wait,
         feed=files.shards.feed if files.shards else None,
     )

@@ -5,9 +5,12 @@ Reports cannot be verified. They decide only what `murmura status` shows, and wh
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Annotated, Final
 
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.view import Member, View
 from murmura.protocols.schema import Range
 from murmura.protocols.untrusted import decoder_of
 
@@ -53,6 +56,22 @@ class Performance:
     """None if it hosts nothing, or is leaving."""
     timing: Timing | None = None
     """None until it has worked on a step."""
+    is_loading: bool = False
+    """It is making progress in downloading or building its stage."""
+
+
+def loading_hosts(view: View, stages: int, reports: Mapping[PeerID, Performance]) -> list[Member]:
+    """Return a loading host of each stage that none serves, or nothing if one has no such host."""
+    awaited = []
+    for stage in range(stages):
+        hosts = [member for member in view.replicas(stage) if member.peer in reports]
+        if any(reports[host.peer].stage == stage for host in hosts):
+            continue
+        loading = [host for host in hosts if reports[host.peer].is_loading]
+        if not loading:
+            return []
+        awaited.append(loading[0])
+    return awaited
 
 
 performance_untrusted = decoder_of(Performance)

@@ -44,6 +44,7 @@ from murmura.swarm.state.files import replacing, sync_path, write_all
 from murmura.swarm.state.manifest import Manifest
 
 _MANIFEST_SUFFIX: Final = ".chunks"
+_SAMPLE_CHUNKS: Final = 32
 
 
 class SparseModel:
@@ -92,6 +93,20 @@ class SparseModel:
         """Download one stage's tensors. `progress` is called with (bytes done, total bytes)."""
         async with self._lock:
             await self._fetch(await run_sync(self._spans, cut), donors, progress)
+
+    async def is_served(self, cut: Cut, donors: Sequence[PeerID]) -> bool:
+        """Tell whether a stage could be downloaded, by fetching evenly spaced chunks of it."""
+        chunks = [
+            (file, index)
+            for file, spans in (await run_sync(self._spans, cut)).items()
+            for index in sorted(covering(spans, file.manifest.chunk_bytes))
+        ]
+        try:
+            for file, index in chunks[:: 1 + len(chunks) // _SAMPLE_CHUNKS]:
+                await self._fetch({file: [file.manifest.chunk_range(index)]}, donors)
+        except FetchError:
+            return False
+        return True
 
     async def complete(
         self,

@@ -16,6 +16,7 @@ from torch import Tensor
 from murmura.protocols.divergence import HALTED, Divergence
 from murmura.protocols.founding import ADMISSION
 from murmura.protocols.frames import Limits
+from murmura.protocols.health import GRACE_S
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.copies.core import Copies
 from murmura.protocols.pipeline.copies.messages import COPIES_SERVICE
@@ -268,8 +269,14 @@ class PipelineMode:
         self, peer: PipelinePeer, resources: Resources, nursery: trio.Nursery
     ) -> None:
         context = self._context
+        activity = resources.compute.activity
+
+        def is_advancing() -> bool:
+            is_building = activity.task_seconds > 0 and activity.stalled_seconds() < GRACE_S
+            return is_building or context.is_downloading()
+
         capacity = capacity_of(self._run, context.can_hold) if context.options.host else None
-        self._monitor = Monitor(peer, resources.caller, self._holders, capacity)
+        self._monitor = Monitor(peer, resources.caller, self._holders, capacity, is_advancing)
         self._recutter = StageRecutter(context, peer, self._monitor, resources)
         nursery.start_soon(self._monitor.run)
         nursery.start_soon(self._recutter.run)
@@ -362,10 +369,7 @@ class PipelineMode:
             samples_per_second=self._times.samples_per_second,
             peers=len(ledger.view) if ledger is not None else 0,
             waiting_for=self._waiting_for(ledger) if ledger is not None else None,
-            resting=peer is not None
-            and (
-                self._waits_to_begin(peer.ledger) or peer.progress.is_advancing or peer.ledger.held
-            ),
+            resting=peer is not None and self._is_resting(peer),
             diverged=bool(diverged),
             warnings=self._superseded.warnings,
             problems=tuple(
@@ -489,6 +493,7 @@ class PipelineMode:
         if ledger.record is None and self._context.has_begun():
             return ADMISSION
         why = ledger.waiting_because or (ledger.lead.waiting_for() if ledger.lead else None)
+        why = self._awaited_weights or why
         if ledger.member is not None and (
             holder := self._holders.awaited(ledger.view, ledger.silent(trio.current_time()))
         ):
@@ -508,6 +513,15 @@ class PipelineMode:
     def _vote_problem(self) -> str:
         restarting = self._peer.restarting if self._peer is not None else None
         return restarting.problem if restarting is not None else ""
+
+    @property
+    def _awaited_weights(self) -> str:
+        return self._monitor.awaited_weights if self._monitor is not None else ""
+
+    def _is_resting(self, peer: PipelinePeer) -> bool:
+        """Return whether the next step has a valid reason to be late."""
+        is_advancing = peer.progress.is_advancing or bool(self._awaited_weights)
+        return is_advancing or peer.ledger.held or self._waits_to_begin(peer.ledger)
 
     def _waits_to_begin(self, ledger: Ledger) -> bool:
         """Return whether the run is waiting for more peers before its first step."""

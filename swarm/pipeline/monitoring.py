@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
@@ -18,9 +19,10 @@ from murmura.protocols.pipeline.performance import (
     Capacity,
     Performance,
     Timing,
+    loading_hosts,
     performance_untrusted,
 )
-from murmura.protocols.pipeline.view import Record
+from murmura.protocols.pipeline.view import Member, Record
 from murmura.protocols.schema import encode
 from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
@@ -42,6 +44,7 @@ _CALL_S: Final = 15.0
 _SPREAD_S: Final = 1.0
 """The time in which the other members learn of a record."""
 _REST_S_PER_MEMBER: Final = 1.0
+_LOADING_POLL_S: Final = 10.0
 _LIMITS: Final = Limits(header_bytes_max=1024, body_bytes_max=0, tensors_max=0)
 
 
@@ -50,10 +53,16 @@ class Monitor:
 
     Args:
       capacity: None on a node that hosts nothing.
+      is_advancing: Whether this node is making progress with a download or a computation.
     """
 
     def __init__(
-        self, peer: PipelinePeer, caller: Caller, holders: Holders, capacity: Capacity | None
+        self,
+        peer: PipelinePeer,
+        caller: Caller,
+        holders: Holders,
+        capacity: Capacity | None,
+        is_advancing: Callable[[], bool],
     ) -> None:
         self.endpoint = Endpoint(self._answer, lambda sender: _LIMITS)
         self._peer = peer
@@ -61,6 +70,8 @@ class Monitor:
         self._caller = caller
         self._holders = holders
         self._capacity = capacity
+        self._is_advancing = is_advancing
+        self._loading: list[Member] = []
         self._costs = stage_costs(self._run)
         self._meter = StepMeter()
         self._reports: dict[PeerID, Performance] = {}
@@ -71,6 +82,7 @@ class Monitor:
 
     def learned(self, record: Record) -> None:
         if record.commits_step:
+            self._loading = []
             host = self._peer.host
             self._meter.end_step(
                 time.perf_counter(),
@@ -81,16 +93,29 @@ class Monitor:
         self._changed.set()
 
     async def run(self) -> None:
-        """Ask the members after each record, at about one call a second, until cancelled."""
+        """Ask the members after each record and while one loads, at most about once a second."""
         while True:
-            await self._changed.wait()
+            with trio.move_on_after(_LOADING_POLL_S if self._is_any_unready() else math.inf):
+                await self._changed.wait()
             self._changed = trio.Event()
             await trio.sleep(_SPREAD_S)
             members = list(self._peer.ledger.view)[:_ASKED_MAX]
-            reports = self._reports | await self.ask(members)
+            fresh = await self.ask(members)
+            self._loading = loading_hosts(self._peer.ledger.view, len(self._costs), fresh)
+            reports = self._reports | fresh
             self._reports = {peer: reports[peer] for peer in members if peer in reports}
             self._suggestion = self._suggest()
             await trio.sleep(_REST_S_PER_MEMBER * len(members))
+
+    def _is_any_unready(self) -> bool:
+        """Earlier releases never report, so silence counts only before the first step."""
+        if (record := self._peer.ledger.record) is None:
+            return False
+        is_starting = record.step == self._run.first_step
+        return any(
+            self._reports[m.peer].stage != m.stage if m.peer in self._reports else is_starting
+            for m in record.members
+        )
 
     async def ask(self, peers: Collection[PeerID]) -> dict[PeerID, Performance]:
         """Return this node's report, and those of the peers that answer."""
@@ -113,8 +138,9 @@ class Monitor:
     def _own(self) -> Performance:
         capacity = None if self._peer.draining else self._capacity
         report = Performance(capacity=capacity, timing=self._meter.timing)
-        hosted = self._peer.state.complete
-        return replace(report, stage=hosted.stage) if hosted else report
+        if (hosted := self._peer.state.complete) is not None:
+            return replace(report, stage=hosted.stage)
+        return replace(report, is_loading=self._is_advancing())
 
     def _suggest(self) -> dict[str, Any] | None:
         record = self._peer.ledger.record
@@ -135,6 +161,12 @@ class Monitor:
         return {"layers": list(cut.layers), "speedup": round(speedup, 2), "text": text}
 
     # --- status ---
+
+    @property
+    def awaited_weights(self) -> str:
+        """Names the hosts whose advancing loads are all that the run waits for; otherwise empty."""
+        hosts = ", ".join(f"{host.peer.short} (stage {host.stage})" for host in self._loading)
+        return hosts and f"the weights to download and load on {hosts}"
 
     def status(self, copies: Mapping[str, Any] | None) -> dict[str, Any]:
         """Return the keys of the status section that describe the stages, given its `copies`."""

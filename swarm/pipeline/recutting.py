@@ -31,6 +31,7 @@ from murmura.swarm.pipeline.monitoring import Monitor
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.planning.recut import best_cut, present_cut
 from murmura.swarm.pipeline.stage.parts import parameter_specs, part_name
+from murmura.swarm.pipeline.transfer.shapes import stage_cut
 from murmura.swarm.recutting import Gathered
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.part import Part
@@ -136,6 +137,7 @@ class StageRecutter:
             cut = best_cut(self._run, reports, stages)
             check = model_kind(self._run.model).check_stages
             await trio.to_thread.run_sync(check, self._run.data, len(cut.layers), cut.layers)
+            await self._check_base_weights(reports)
         except (ValueError, DataError) as error:
             raise NotReadyError(str(error)) from error
         placed = {peer: reports[peer] for hosts in cut.hosts for peer in hosts}
@@ -143,18 +145,36 @@ class StageRecutter:
             raise NotReadyError("its stages suit the members already")
         return cut
 
+    async def _check_base_weights(self, reports: Mapping[PeerID, Performance]) -> None:
+        """Copies hold only the adapters of a stage whose host is absent."""
+        can_fetch = self._context.can_fetch_weights
+        for stage, hosts in enumerate(present_cut(self._run, reports).hosts):
+            if not hosts and can_fetch and not await can_fetch(stage_cut(self._run, stage)):
+                raise NotReadyError(
+                    f"no running member has the base weights of stage {stage}: start one that has"
+                    " them, or restart any member with a copy of the model, as in"
+                    " `murmura run --model DIR`"
+                )
+
     async def _candidates(self) -> dict[PeerID, Performance]:
         """A run that lacks a stage may be unable to admit peers, so then all connected ones count."""
-        connected = {p for p in await self._context.host.peers() if not self._context.excludes(p)}
+        reports = await self._member_reports()
+        if not all(present_cut(self._run, reports).hosts):
+            connected = await self._context.host.peers()
+            others = [p for p in connected if p not in reports and not self._context.excludes(p)]
+            reports |= await self._monitor.ask(others)
+        return reports
+
+    async def _member_reports(self) -> dict[PeerID, Performance]:
+        """A connected member must answer: replacing it by an older copy would lose steps."""
         members = {p for p in self._peer.ledger.view if not self._context.excludes(p)}
         reports = await self._monitor.ask(members)
+        connected = set(await self._context.host.peers())
         if silent := sorted((members & connected) - reports.keys()):
             raise NotReadyError(
                 f"member {silent[0].short} does not answer, or has an earlier release: try again,"
                 " or update or stop that node"
             )
-        if not all(present_cut(self._run, reports).hosts):
-            reports |= await self._monitor.ask(connected - members)
         return reports
 
     async def gather(self, cut: Recut, path: Path) -> Gathered:
@@ -205,7 +225,7 @@ class StageRecutter:
     async def _state_at(self, step: int) -> dict[str, Tensor] | None:
         """Take each stage from its hosts, or else from this disk. None if neither has one."""
         view = self._peer.ledger.view
-        reports = await self._monitor.ask(list(view))
+        reports = await self._member_reports()
         hosts: dict[int, list[PeerID]] = {}
         for member in view.members:
             if member.peer in reports and reports[member.peer].stage == member.stage:

@@ -13,7 +13,7 @@ import trio
 
 from murmura.node.assembly.parts import assemble
 from murmura.node.assembly.public import serve_public
-from murmura.node.assembly.startup import Startup
+from murmura.node.assembly.startup import Startup, _amended
 from murmura.node.host.config import load
 from murmura.node.host.identity import Identity
 from murmura.node.lifecycle.state import NodeLifecycle
@@ -52,10 +52,12 @@ class World:
         path.write_text(text)
         return str(path)
 
-    async def node(self, name: str = "", **flags: Any) -> Participation:
+    async def node(self, name: str = "", *, amended: bool = False, **flags: Any) -> Participation:
         """Start a node that does everything but train. The same name is the same identity and state folder."""
         self._names += 1
         startup = make_startup(self.folder / (name or f"node{self._names}"), **flags)
+        if amended:
+            startup = _amended(startup)
         host = self.network.join(startup.identity.peer_id)
         directory = self.dht.directory(startup.identity)
         ahead_s = directory.clock_ahead_s = lambda: self.clocks_ahead_s.get(host.peer_id, 0.0)

@@ -275,6 +275,7 @@ def test_adapters_survive_in_compact_copies_and_end_exactly_on_every_disk(cluste
         (folder / "offline").rename(folder / "early")
         await founder.command("leave")
         cluster.crash(founder)
+        assert not any(host.node.machine.lifecycle._behind for host in cluster.hosts)
         (folder / "model").rename(folder / "gone")
         replacement = await cluster.start("d")
         await replacement.until(lambda status: status["copies"] and status["copies"]["step"] == 5)

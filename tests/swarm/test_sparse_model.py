@@ -89,6 +89,7 @@ def test_members_complete_the_model_without_its_founder(tmp_path: Path) -> None:
             donor, _ = await founder(here)
             members = [(await joiner(here, str(stage), stage, donor))[1] for stage in range(3)]
             model, _ = await joiner(here, "late", 1, *members)
+            assert [await model.is_served(cut, members[:2]) for cut in CUTS] == [True, True, False]
             with pytest.raises(FetchError):
                 await model.complete(members[:2])
             await model.complete(members)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import trio
@@ -13,7 +13,9 @@ from murmura.swarm.pipeline.transfer.shapes import stage_cut
 
 
 class BaseWeights:
-    def __init__(self, context: RunContext) -> None:
+    """Calls `ended` after each download, during which the node shows that it is syncing."""
+
+    def __init__(self, context: RunContext, ended: Callable[[], None]) -> None:
         table = context.run.settings(PipelineSpec)
         model = context.run.model.directory
         is_download = model is not None and Path(model.folder).is_relative_to(context.folder)
@@ -21,6 +23,7 @@ class BaseWeights:
         self.stages = set() if is_partial else set(range(table.stages))
         """Those whose weights this node, or the Hub, can supply."""
         self._context = context
+        self._ended = ended
         self._download: tuple[int, trio.CancelScope] | None = None
 
     def want(self, stages: Sequence[int], nursery: trio.Nursery) -> None:
@@ -41,3 +44,4 @@ class BaseWeights:
                 self.stages.add(stage)
         finally:
             self._download = None
+        self._ended()

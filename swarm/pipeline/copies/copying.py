@@ -93,7 +93,7 @@ class Copying:
         self._forced = forced
         self._store = CopyStore(context.folder, context.run.run_id)
         self._downloads = Downloads(context, resources, self._store)
-        self._weights = BaseWeights(context)
+        self._weights = BaseWeights(context, ended=peer.state.report_serving)
         self._nursery: trio.Nursery | None = None
         self._copied: trio.Event | None = None
         self._changed = trio.Event()

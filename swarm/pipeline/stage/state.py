@@ -293,6 +293,11 @@ class StageState:
         """Whether the assigned stage is built, but its state was not available."""
         return self._loading is not None and self._loading.has_failed
 
+    def report_serving(self) -> None:
+        """Tell the node again that the stage is served, if it is."""
+        if self.complete is not None:
+            self._hooks.serving(f"hosting stage {self.stage}")
+
     def parts(self) -> tuple[Part, ...]:
         """Return the stage as a part, when its state is complete."""
         hosted = self.complete
