@@ -18,6 +18,7 @@ from torch import Tensor
 
 from benchmarks.home_pipeline.model import stage_seconds
 from murmura.node.cli import main
+from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.swarm.pipeline.stage.model import HostedStage, LossResult
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
 
@@ -68,7 +69,7 @@ def _differentiate(stage: HostedStage, x: Tensor, *, count: bool) -> Tensor | No
 
 
 def _boundary(stage: HostedStage, x: Tensor) -> Tensor:
-    return _noise(*x.shape[:2], stage.run.model.width)
+    return _noise(*x.shape[:2], pipeline_of(stage.run).model.width)
 
 
 @functools.lru_cache(maxsize=4)

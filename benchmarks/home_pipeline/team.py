@@ -89,7 +89,7 @@ def open_team(run_file: Path, tflops: Sequence[float]) -> Iterator[Team]:
     inputs = "--model", str(folder / "model"), "--data", str(folder / "text.txt")
     with ExitStack() as stack:
         # A round trip crosses two delayed links twice.
-        homes = open_homes(*["forwarding"] * STAGES, delay_ms=_ROUND_TRIP_MS / 4)
+        homes = open_homes("forwarding", "forwarding", "forwarding", delay_ms=_ROUND_TRIP_MS / 4)
         team = Team(stack.enter_context(homes), [])
         team.limit_uploads()
         role: tuple[str, ...] = ("--run", str(run_file), "--private")
