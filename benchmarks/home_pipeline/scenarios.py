@@ -27,7 +27,7 @@ def equal_machines(folder: Path, steps: int) -> dict[str, Any]:
     run_file = model.write_run(folder, "equal")
     pipeline = pipeline_of(read_run_file(run_file))
     with open_team(run_file, _EQUAL) as team:
-        first, *_, last = (team.next_step() for _ in range(steps + 1))
+        first, second, *_, last = (team.next_step() for _ in range(steps + 1))
     step_s = (last.at_s - first.at_s) / (last.step - first.step)
     samples = pipeline.microbatches * pipeline.sequences
     planned = model.planned_samples_per_second(run_file, _TFLOPS)
@@ -39,7 +39,7 @@ def equal_machines(folder: Path, steps: int) -> dict[str, Any]:
         / step_s,
         "bytes_per_token": round(sent_bytes / crossings),
         "plan_error": abs(planned * step_s / samples - 1),
-        **copy_figures(first, last),
+        **copy_figures(first, second, last),
         "step_seconds": step_s,
         "activations": pipeline.activations,
         "microbatches": pipeline.microbatches,
@@ -47,14 +47,20 @@ def equal_machines(folder: Path, steps: int) -> dict[str, Any]:
     }
 
 
-def copy_figures(first: Reading, last: Reading) -> dict[str, float]:
-    """A complete copy is oldest just before the next is complete: two uploads and a step later."""
+def copy_figures(first: Reading, second: Reading, last: Reading) -> dict[str, float]:
+    """Extrapolate the round that began at `first`, at the rate since `second`.
+
+    A complete copy is oldest just before the next is complete: two rounds and a step later.
+    """
+    rates = [max(1, sent) / (last.at_s - second.at_s) for sent in _copy_bytes(second, last)]
+    remaining_s = max(
+        (status["copy_size_bytes"] * status["copy_recipients"] - status["copy_bytes_sent"]) / rate
+        for status, rate in zip(last.sections, rates, strict=True)
+    )
     seconds = last.at_s - first.at_s
-    rates = [max(1, sent) / seconds for sent in _copy_bytes(first, last)]
-    sizes = [status["copy_size_bytes"] * status["copy_recipients"] for status in last.sections]
-    upload_s = max(size / rate for size, rate in zip(sizes, rates, strict=True))
     return {
-        "minutes_lost_on_crash": (2 * upload_s + seconds / (last.step - first.step)) / 60,
+        "minutes_lost_on_crash": (2 * (seconds + remaining_s) + seconds / (last.step - first.step))
+        / 60,
         "copy_link_share": max(rates) / (UPLOAD_MBIT_S * 1e6 / 8),
         "copy_megabytes": sum(status["copy_size_bytes"] for status in last.sections) / 1e6,
     }

@@ -35,6 +35,9 @@ def with_copies(
         say(
             "  If this machine is lost, its replacement needs the base model: keep a copy elsewhere"
         )
+    if choices.upload:
+        rate = Commented(choices.upload * 8 / 1e6, "copies of the stages take a tenth of this")
+        draft = draft.with_keys(choices.run_mode, {"upload_mbit_s": rate})
     if model.lora is not None:
         return draft
     always = Commented("always", "every member keeps a copy of every stage")

@@ -38,6 +38,7 @@ class PipelineSpec:
         "weights_sha256",
         "copies",
         "speeds",
+        "upload_mbit_s",
     )
 
     stages: Annotated[int, Range(1, 1024)] = 3
@@ -62,6 +63,12 @@ class PipelineSpec:
     copies: Literal["adapters", "always", "never"] = "adapters"
     """When members keep copies of all stages, so that the run survives the loss of a stage's only host. By default,
     they do if the run trains LoRA adapters. Copies take at most a tenth of a node's upload bandwidth."""
+    upload_mbit_s: Annotated[float, Range(0.0, 1e9)] = 0.0
+    """The slowest member's upload speed, which sets the pace of copies. With 0, each node estimates its own, which errs low on a busy link."""
+
+    def link_bytes_per_s(self, limit: float | None) -> float | None:
+        """Return a node's upload speed, if the run or the node's own limit states it."""
+        return min(filter(None, (limit, self.upload_mbit_s * 1e6 / 8)), default=None)
 
     def with_layers(self, layers: tuple[int, ...]) -> Self:
         """Return the table after a recut."""

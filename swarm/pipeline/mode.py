@@ -24,7 +24,7 @@ from murmura.protocols.pipeline.holders import Holders
 from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.performance import PERFORMANCE_SERVICE
 from murmura.protocols.pipeline.restart import INCOMPLETE
-from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Record, is_of_history
 from murmura.protocols.run.judging import background_of, loss_limits
@@ -159,7 +159,8 @@ class PipelineMode:
         self._superseded = Superseded(context.checkpoints, context.contributions)
         self._resuming = Resuming(context, self._steps_lately)
         self._copying: Copying | None = None
-        self._uploads = Uploads(context.rates.upload_bytes_per_s)
+        table = context.run.settings(PipelineSpec)
+        self._uploads = Uploads(table.link_bytes_per_s(context.rates.upload_bytes_per_s))
         self._handing_over = trio.CancelScope()
         self._stops_waiting = False
         """Until the next step, the operator has given up on the missing members."""

@@ -1,6 +1,6 @@
 """Keeps a node's uploads of copies within a share of its link, in pieces that delay little else.
 
-Without an upload limit, the rate to a reader follows from the time between a piece and that reader's
+Unless it is known, the rate to a reader follows from the time between a piece and that reader's
 next request, less the round trip. Tiny pieces measure the round trip.
 """
 
@@ -21,6 +21,8 @@ ASSUMED_BYTES_PER_S: Final = 1.25e6
 _USUAL_BYTES_MIN: Final = 16 * 1024
 _PIECE_S: Final = 0.1
 """A piece occupies the link for this long, or for a round trip if that is longer."""
+_CATCH_UP_S: Final = 5.0
+"""A request that activations have delayed by less than this does not delay the following pieces."""
 _UNPACED_PIECES: Final = 4
 """On an idle link pieces are this much larger, so that round trips cost little."""
 _PROBE_EVERY: Final = 8
@@ -65,7 +67,7 @@ class Pacer:
     """One node's uploads to all readers.
 
     Args:
-      limit: The operator's upload limit in bytes per second, if there is one.
+      limit: The link's rate in bytes per second, if it is known.
     """
 
     def __init__(self, limit: float | None) -> None:
@@ -95,9 +97,9 @@ class Pacer:
         size = min(size, remaining)
         if not paced:
             return now_s, size
-        send_s = max(now_s, self._free_s)
-        self._free_s = send_s + size / (LINK_SHARE * rate)
-        return send_s, size
+        due_s = self._free_s if now_s < self._free_s + _CATCH_UP_S else now_s
+        self._free_s = due_s + size / (LINK_SHARE * rate)
+        return max(now_s, due_s), size
 
     def sent(self, now_s: float, reader: PeerID, byte_count: int, *, last: bool) -> None:
         """Record a piece. No request follows a copy's last one."""

@@ -42,7 +42,7 @@ class Uploads:
     """Serves certificates and pieces.
 
     Args:
-      limit: The operator's upload limit in bytes per second, if there is one.
+      limit: The link's rate in bytes per second, if it is known.
     """
 
     def __init__(self, limit: float | None) -> None:

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from murmura.node.host.identity import Identity, verify_signature
 from murmura.protocols.core import Received
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.copies.core import Copies
 from murmura.protocols.pipeline.copies.events import (
     Capture,
@@ -33,6 +34,7 @@ from murmura.protocols.pipeline.copies.messages import (
     encode_copy_message,
 )
 from murmura.protocols.pipeline.copies.pacing import Pacer
+from murmura.protocols.pipeline.settings import PipelineSpec
 from murmura.protocols.pipeline.view import Ballot, Member, Record
 from murmura.protocols.schema import encode
 from tests.protocols.pipeline.swarm import SETTINGS
@@ -151,3 +153,18 @@ def test_any_inventory_is_refused_or_handled(key, value):
     with suppress(RemoteProtocolError):
         effects = member().handle(Received(0.0, LEADER, decode_copy_message_untrusted(message)))
         assert all(download.copy.stage < 3 for download in only(Download, effects))
+
+
+def test_delayed_requests_do_not_lower_the_rate_of_copies():
+    pacer, now_s, reader = Pacer(2.5e6), 0.0, PeerID(b"reader")
+    for delay_s in [3.0, 0.1, 0.1, 0.1, 0.1] * 100:
+        now_s, size = pacer.next_piece(now_s + delay_s, reader, 1 << 30, paced=True)
+        pacer.sent(now_s, reader, size, last=False)
+    assert 0.094 < pacer.sent_bytes / now_s / 2.5e6 < 0.096
+
+
+@pytest.mark.parametrize(
+    ("mbit_s", "limit", "rate"), [(0, None, None), (0, 1e6, 1e6), (20, None, 2.5e6), (20, 1e6, 1e6)]
+)
+def test_the_lower_known_speed_paces_copies(mbit_s, limit, rate):
+    assert PipelineSpec(upload_mbit_s=mbit_s).link_bytes_per_s(limit) == rate
