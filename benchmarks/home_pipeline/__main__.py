@@ -78,12 +78,11 @@ def _measure(folder: Path) -> dict[str, Any]:
     if problem := homes.missing():
         raise click.ClickException(f"the home links cannot be emulated: {problem}")
     model.write_inputs(folder)
-    equal = scenarios.equal_machines(folder, steps=4)
     return {
-        **equal,
-        **scenarios.unequal_machines(folder, steps=2, equal=equal),
         **scenarios.founder_leaves(folder / "small"),
         **download.measure(folder / "download"),
+        **scenarios.equal_machines(folder, steps=4),
+        **scenarios.unequal_machines(folder, steps=2),
         "gpu": "emulated",
         "links": "emulated",
     }

@@ -15,6 +15,7 @@ from murmura.node.control.local import MURMURA
 STAGES: Final = 3
 CONTEXT: Final = 512
 UPLOAD_MBIT_S: Final = 20
+_BITS: Final = 4
 LAYERS: Final = 64
 WIDTH: Final = 5120
 _LAYER_PARAMETERS: Final = 487.6e6
@@ -35,17 +36,20 @@ def stage_seconds(layers: int, *, is_last: bool, tflops: float) -> float:
     return _FLOPS_PER_PARAMETER * parameters * CONTEXT / (tflops * 1e12)
 
 
-def slowest_seconds(layers: Sequence[int], tflops: Sequence[float]) -> float:
-    return max(
+def step_seconds(layers: Sequence[int], tflops: Sequence[float], microbatches: int) -> float:
+    """With no overhead, one microbatch crosses all stages and links, and the slowest stage paces the rest."""
+    stages_s = [
         stage_seconds(layers[stage], is_last=stage == STAGES - 1, tflops=tflops[stage])
         for stage in range(STAGES)
-    )
+    ]
+    link_s = CONTEXT * WIDTH * _BITS / (UPLOAD_MBIT_S * 1e6)
+    return sum(stages_s) + 2 * (STAGES - 1) * link_s + (microbatches - 1) * max(stages_s)
 
 
-def best_cut_seconds(tflops: Sequence[float]) -> float:
-    """Return the least `slowest_seconds` of all cuts and all orders of the machines."""
+def best_step_seconds(tflops: Sequence[float], microbatches: int) -> float:
+    """Return the shortest step of all cuts and all orders of the machines."""
     return min(
-        slowest_seconds((one, two - one, LAYERS - two), order)
+        step_seconds((one, two - one, LAYERS - two), order, microbatches)
         for one, two in itertools.combinations(range(1, LAYERS), 2)
         for order in itertools.permutations(tflops)
     )

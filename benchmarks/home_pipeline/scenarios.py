@@ -19,7 +19,6 @@ _TFLOPS: Final = 20.0
 _EQUAL: Final = (_TFLOPS,) * STAGES
 _UNEQUAL: Final = (30.0, 15.0, 15.0)
 """The same total, so that the links are as busy as with equal machines."""
-_FAST_MBIT_S: Final = 10_000
 
 
 def equal_machines(folder: Path, steps: int) -> dict[str, Any]:
@@ -71,25 +70,20 @@ def _copy_bytes(first: Reading, last: Reading) -> list[int]:
     return [after["copy_bytes_sent"] - before["copy_bytes_sent"] for before, after in pairs]
 
 
-def unequal_machines(folder: Path, steps: int, equal: dict[str, Any]) -> dict[str, Any]:
-    """Start with even stages, and recut after one step. The links are fast while the state moves.
-
-    The best cut's step is that of the equal machines, scaled by the ratio of the slowest stages.
-    """
-    with open_team(model.write_run(folder, "unequal"), _UNEQUAL) as team:
-        team.next_step()
-        wait(team.nodes[0], lambda status: status.get("recut"))
-        team.limit_uploads(_FAST_MBIT_S)
-        _murmura(team.nodes[0], "amend", "--recut")
-        for node in team.nodes:
-            wait(node, lambda status: status.get("synced") and _layers(status) != equal["layers"])
-        team.limit_uploads()
+def unequal_machines(folder: Path, steps: int) -> dict[str, Any]:
+    """Start with even stages, and recut after one step. Small adapters keep the recut short."""
+    run_file = model.write_run(folder, "unequal", "--lora", "1")
+    pipeline = pipeline_of(read_run_file(run_file))
+    with open_team(run_file, _UNEQUAL) as team:
+        owner = team.nodes[0]
+        wait(owner, lambda status: status.get("recut"))
+        _murmura(owner, "amend", "--recut")
+        wait(owner, lambda status: status.get("synced") and _layers(status) != pipeline.layers)
         first, *_, last = (team.next_step() for _ in range(steps + 1))
     step_s = (last.at_s - first.at_s) / (last.step - first.step)
-    scale = model.best_cut_seconds(_UNEQUAL) / model.slowest_seconds(equal["layers"], _EQUAL)
     return {
-        "unequal_efficiency": equal["step_seconds"] * scale / step_s,
-        "unequal_utilization": equal["utilization"] * equal["step_seconds"] / step_s,
+        "unequal_efficiency": model.best_step_seconds(_UNEQUAL, pipeline.microbatches) / step_s,
+        "unequal_step_seconds": step_s,
         "unequal_layers": _layers(last.sections[0]),
     }
 

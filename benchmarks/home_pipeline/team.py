@@ -70,9 +70,9 @@ class Team:
         wire_bytes = sum(map(self._wire_bytes, _HOMES))
         return Reading(at_s, step, wire_bytes, list(map(section, self.nodes)))
 
-    def limit_uploads(self, mbit_s: int = UPLOAD_MBIT_S) -> None:
+    def limit_uploads(self) -> None:
         for home in _HOMES:
-            shape = f"tc qdisc replace dev wan root tbf rate {mbit_s}mbit {_QUEUE}"
+            shape = f"tc qdisc replace dev wan root tbf rate {UPLOAD_MBIT_S}mbit {_QUEUE}"
             self.homes.run(f"router of {home}", shape)
 
     def _wire_bytes(self, home: str) -> int:

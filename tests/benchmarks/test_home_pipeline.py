@@ -11,8 +11,8 @@ def test_the_best_cut_follows_the_speeds():
     speeds = 30, 15, 15
     ideal_s = model.stage_seconds(model.LAYERS, is_last=True, tflops=sum(speeds))
     assert ideal_s == pytest.approx(6 * 32e9 * 512 / 60e12, rel=0.01)
-    assert ideal_s <= model.best_cut_seconds(speeds) < 1.02 * ideal_s
-    assert model.slowest_seconds((22, 22, 20), speeds) > 1.3 * ideal_s
+    assert ideal_s <= model.best_step_seconds(speeds, 1000) / 1000 < 1.02 * ideal_s
+    assert model.step_seconds((22, 22, 20), speeds, 1000) / 1000 > 1.3 * ideal_s
 
 
 def test_the_slowest_upload_and_its_late_start_decide_the_loss_on_a_crash():
