@@ -70,7 +70,7 @@ def waits_for(section: Mapping[str, Any]) -> str:
         sent, total = (handover[key] / 1e6 for key in ("sent_bytes", "total_bytes"))
         return f"handing over stage {section['stage']}: {sent:.1f} of {total:.1f} MB"
     if section.get("copies") and section["members_by_stage"][section["stage"]] == 1:
-        return f"handing over stage {section['stage']}"
+        return "; ".join((f"handing over stage {section['stage']}", *section.get("problems", ())))
     if section.get("asked_to_stay"):
         return f"this is the last replica of stage {section['stage']}, and the run cannot continue without it: waiting for another node to fetch it"
     reason = section.get("waiting_for")

@@ -91,8 +91,12 @@ def _copied(peer: PipelinePeer, copying: Copying, stage: int) -> Handover:
         step = core.handover.round.step
         log.info("stage handed over: step=%d members=%d", step, len(core.recipients))
         return Handover(stage, step, tuple(core.recipients))
-    if core is not None and core.holdings.staying:  # otherwise all stop or restart together
-        log.warning("no member has taken this stage's last state: `murmura leave` has no deadline")
+    # Nobody misses the stage if all stop together, or restart for a recut.
+    if core is not None and core.holdings.staying and not peer.ledger.held:
+        log.warning(
+            "no member has taken this stage's last state, so the run waits for this node;"
+            " if it will not take part again, start it once more and use `murmura leave`"
+        )
     return Handover(stage, peer.ledger.tally.step - 1, ())
 
 

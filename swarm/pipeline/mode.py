@@ -156,7 +156,9 @@ class PipelineMode:
         self._goes_back = False
         """This membership has ended, and the next one resumes from disk."""
         self._initial: InitialState | None = None
-        self._superseded = Superseded(context.checkpoints, context.contributions)
+        self._superseded = Superseded(
+            context.checkpoints, context.contributions, is_small=self._spec.copies
+        )
         self._resuming = Resuming(context, self._steps_lately)
         self._copying: Copying | None = None
         table = context.run.settings(PipelineSpec)

@@ -21,6 +21,7 @@ from tests.contract.members import Member
 from tests.contract.runs import write_run
 from tests.node.processes import daemons
 from tests.node.test_final_model import EXPORT_KEYS
+from tests.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.process, pytest.mark.guard]
 
@@ -69,7 +70,11 @@ class Team:
             member.until(lambda section: section["in_run"])
 
     def stop(self):
-        assert set(stop_all(member.daemon for member in self.members).values()) == {0}
+        """The guest leaves by command, and the others get a signal."""
+        answer = self.guest.json("leave")
+        assert bool(answer["holders"]) == bool(MODES[self.run.mode].stages(self.run))
+        assert self.guest.daemon.process.wait(PATIENCE_S) == 0
+        assert set(stop_all(member.daemon for member in self.members[:-1]).values()) == {0}
 
     def until(self, condition):
         return [member.until(condition) for member in self.members]

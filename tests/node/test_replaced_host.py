@@ -100,8 +100,8 @@ class Cluster:
         self.world.nursery.start_soon(serve)
         return host
 
-    async def begin(self, names, *, copies=True):
-        """Train to step 5, with a copy of step 1."""
+    async def begin(self, names, *, copies=True, step=5):
+        """Train to a step, with a copy of step 1."""
         for name in names:
             host = await self.start(name)
             await host.until(lambda s: s["synced"] and (s["copies"] or not copies))
@@ -109,7 +109,7 @@ class Cluster:
         await self.train_to(1)
         for host in self.hosts if copies else ():
             await host.until(lambda status: status["copies"]["step"] == 1)
-        await self.train_to(5)
+        await self.train_to(step)
         return list(self.hosts)
 
     async def train_to(self, step):
@@ -190,7 +190,8 @@ def test_a_survivor_without_a_quorum_continues_by_one_command(cluster):
     cluster.write_run(stages=2)
 
     async def script():
-        lost, survivor = sorted(await cluster.begin("ab"), key=lambda host: host.node.peer_id)
+        hosts = await cluster.begin("ab", step=2)
+        lost, survivor = sorted(hosts, key=lambda host: host.node.peer_id)
         with pytest.raises(ControlError, match="not waiting"):
             await survivor.command("stop_waiting")
         cluster.crash(lost)
@@ -198,6 +199,8 @@ def test_a_survivor_without_a_quorum_continues_by_one_command(cluster):
         await survivor.until(lambda status: "resume --force" in str(status["waiting_for"]))
         await survivor.command("stop_waiting")
         await cluster.train_to(STEPS)
+        assert "went back 1 step from step 2" in survivor.status()["warnings"][0]
+        assert survivor.node.checkpoints.abandoned[0].checkpoint.exists()
 
     cluster.play(script)
     assert cluster.difference_to_one_process("d") < 1e-4

@@ -12,6 +12,8 @@ _WRITE_BYTES_PER_S: Final = 2.5e6
 """On a fast link, this limits the wear of the disk."""
 _NOTICE_S: Final = 1.0
 """The time that members get to hear of a round."""
+_STEP_S_MIN: Final = 0.01
+"""A step's duration may come from another member's certificate."""
 
 
 class Rounds:
@@ -30,7 +32,7 @@ class Rounds:
         if situation.record.step < self.next_step:
             self._began_s = now_s
         elif situation.leader == holdings.me and self._has_ended(now_s, holdings):
-            ahead = math.ceil(_NOTICE_S / situation.step_s) if situation.step_s else 1
+            ahead = math.ceil(_NOTICE_S / max(situation.step_s or _NOTICE_S, _STEP_S_MIN))
             self.next_step = min(situation.record.step + ahead, holdings.settings.steps)
             self._began_s = now_s
 

@@ -8,6 +8,7 @@ import trio
 
 from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.pipeline.view import Record, is_of_history, is_overtaken
+from murmura.protocols.shown import counted
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import CheckpointStore
 from murmura.swarm.state.abandoned import Abandoned
@@ -27,9 +28,16 @@ def parted_at(newest: Record, term: int, step: int) -> int | None:
 
 
 class Superseded:
-    """Removes the discarded steps from the contributions, and keeps their last checkpoint."""
+    """Removes the discarded steps from the contributions, and keeps their last checkpoint.
 
-    def __init__(self, checkpoints: CheckpointStore, contributions: Ledger) -> None:
+    Args:
+      is_small: A stage is so cheap to keep that even a single step is worth it.
+    """
+
+    def __init__(
+        self, checkpoints: CheckpointStore, contributions: Ledger, *, is_small: bool = False
+    ) -> None:
+        self._steps_min = 1 if is_small else 2
         self._checkpoints = checkpoints
         self._contributions = contributions
         self._newest: Record | None = None
@@ -67,15 +75,15 @@ class Superseded:
         for checkpoint in latest.values():
             shared = parted_at(newest, *checkpoint.manifest.order)
             steps = 0 if shared is None else checkpoint.manifest.version - shared
-            if steps > 1 and (part := await _loaded(self._checkpoints, checkpoint)):
+            if steps >= self._steps_min and (part := await _loaded(self._checkpoints, checkpoint)):
                 self._kept = await self._checkpoints.abandon(part, compute, steps=steps)
                 log.warning("%s", *self.warnings)
 
 
 def _notice(item: Abandoned) -> str:
     what = (
-        f"the run went back {item.steps:,} steps from step {item.step:,}, because the members that"
-        " resumed it did not have all stages of that step"
+        f"the run went back {counted(item.steps, 'step')} from step {item.step:,}, because the"
+        " members that resumed it did not have all stages of that step"
     )
     if item.checkpoint is None:
         return f"{what}; this node's stage of it could not be kept"

@@ -92,6 +92,14 @@ def test_only_the_leader_can_vouch_for_an_unknown_step(sender, believed):
     assert bool(only(Download, effects)) == believed
 
 
+@pytest.mark.parametrize(("step_s", "ahead"), [(0.0, 1), (0.25, 4), (1e-9, 100), (5e-324, 100)])
+def test_no_claimed_speed_postpones_the_next_round_for_long(step_s, ahead):
+    situation = replace(SITUATION, leader=ME, step_s=step_s)
+    core = Copies(ME, replace(SETTINGS, stages=3, steps=10_000), situation, (), random.Random(0))
+    told = core.handle(Observed(0.0, situation))
+    assert {send.message.next_step for send in told} == {RECORD.step + ahead}
+
+
 def test_a_failed_download_is_repeated_from_another_holder():
     core = member(copy_of(0), copy_of(1))
     offer = Inventory(copies=(copy_of(2),))
