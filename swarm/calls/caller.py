@@ -180,6 +180,10 @@ class Caller:
         """Synchronous version of `cast`. `message` is plain data or a dataclass."""
         self._outboxes.put(peer, service, encode(message))
 
+    def mark_optional(self, service: str) -> None:
+        """Do not report a peer to `on_unreachable` only because it lacks this service."""
+        self._outboxes.optional.add(service)
+
     def statistics(self) -> CallerStatistics:
         return CallerStatistics(
             services=self._traffic.snapshot(),

@@ -41,6 +41,8 @@ class Outboxes:
         unreachable: Called with a peer to which no stream could be opened.
         send_s_max: Send timeout. On expiry, the cast and those queued behind it are dropped.
         """
+        self.optional: set[str] = set()
+        """The services that a healthy peer may lack."""
         self._cast_over = cast_over
         self._traffic = traffic
         self._waiting_max = waiting_max
@@ -123,7 +125,8 @@ class Outboxes:
         except PeerUnreachableError as error:
             problem = str(error)
             level = _level_of(error)
-            self._unreachable(peer)
+            if not (isinstance(error, NotServedError) and service in self.optional):
+                self._unreachable(peer)
         except (CallError, RemoteProtocolError, StreamClosedError) as error:
             problem = str(error)
             level = _level_of(error)

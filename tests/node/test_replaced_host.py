@@ -16,6 +16,7 @@ from murmura.node.run.file import read_run_file
 from murmura.node.training.building import build_services
 from murmura.protocols.pipeline.copies import core, rounds
 from murmura.swarm.pipeline.mode import PipelineMode
+from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from murmura.swarm.pipeline.trainer.data import load_dataset
 from murmura.swarm.staged_inference.samples import Samples
@@ -243,6 +244,23 @@ def test_before_the_first_copy_the_run_returns_to_its_start(cluster, monkeypatch
 
     cluster.play(script)
     assert cluster.difference_to_one_process("a") < 1e-4
+
+
+def test_a_member_that_keeps_no_copies_is_not_taken_for_unreachable(cluster, monkeypatch):
+    cluster.write_run(stages=2)
+    unreachable = []
+    monkeypatch.setattr(PipelinePeer, "peer_unreachable", lambda _, peer: unreachable.append(peer))
+
+    async def script():
+        founder = await cluster.start("a")
+        await founder.until(lambda status: status["copies"])
+        other = await cluster.start("b", checkpoints=False)
+        await other.until(lambda status: status["synced"])
+        unreachable.clear()
+        await trio.sleep(12)
+        assert not unreachable
+
+    cluster.play(script)
 
 
 def test_without_copies_single_stages_are_named_and_leaving_waits_for_a_replacement(cluster):

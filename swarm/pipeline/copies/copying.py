@@ -101,6 +101,7 @@ class Copying:
 
     async def run(self) -> None:
         """Until cancelled. Each term starts from the disk, which a lost fork empties."""
+        self._resources.caller.mark_optional(COPIES_SERVICE)
         while True:
             if (situation := self._situation()) is None:
                 await trio.sleep(_LOOK_S / 4)
