@@ -42,7 +42,7 @@ def test_two_members_finish_what_three_began(machines, base):
     evaluate, halt, export = finish
     owner, friend, leaver = machines
     write_run(owner, new)
-    assert "limit" in owner.run(plan)
+    assert "limited by" in owner.run(plan)
 
     first = owner.start(start)
     first.expect("murmura invite")

@@ -188,3 +188,23 @@ def test_any_cpu_ends_with_the_bits_of_an_earlier_release(tmp_path_factory, rele
             subprocess.run(export, env=options["environ"], check=True, timeout=PATIENCE_S)
             models.append(load_file(path))
     torch.testing.assert_close(*models, rtol=0, atol=0)
+
+
+@pytest.mark.parametrize("released", ["54ddfb1"], indirect=True)
+def test_a_pipeline_with_adapters_finishes_with_a_member_that_keeps_no_copies(
+    tmp_path_factory, released
+):
+    folder = tmp_path_factory.mktemp("m")
+    data, model = write_rows(folder / "faq.jsonl", faq(40)), make_folder(folder / "model")
+    new = "new", data, "--model", model, "--lora", "2", "--stages", "2", "--passes", "3"
+    environ = released["environ"] | {"MURMURA_STATE_DIR": str(folder / "0")}
+    (run := folder / "run.toml").write_bytes(
+        subprocess.check_output([*released["command"], *new], env=environ)
+    )
+    with LocalNode(folder / "0", "--run", str(run), "--private", "--threads", "1") as ours:
+        ours.wait_ready(PATIENCE_S)
+        flags = "--join", ours.ask("invite")["invite"], "--threads", "1"
+        with LocalNode(folder / "1", *flags, **released) as theirs:
+            theirs.wait_ready(PATIENCE_S)
+            ours.wait_until(lambda s: s["services"].get("pipeline", {}).get("finished"), PATIENCE_S)
+            assert [node.ask("status")["network"]["faults"] for node in (ours, theirs)] == [0, 0]

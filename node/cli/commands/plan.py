@@ -14,6 +14,7 @@ from click.core import ParameterSource
 from murmura.node import exit_codes
 from murmura.node.cli.options import FiniteRange, LargeCount, MemorySize, json_option, print_json
 from murmura.node.errors import ConfigError
+from murmura.node.modes import info_of
 from murmura.node.run.forecast import Machine
 from murmura.node.run.plan import recommended
 from murmura.protocols.shown import duration, shown
@@ -213,6 +214,8 @@ def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterato
     yield f"Recommended mode: {best.mode}" + (
         ", which this run uses." if best.mode == run.mode else f" (this run: {run.mode})."
     )
+    if best.fits is None and best.mode != run.mode and info_of(run.mode).stages(run) > 1:
+        yield "That needs the whole model on every machine; --memory SIZE checks whether it fits."
     if slower := [row.mode for row in planned.plans if row.times_one_machine <= 1]:
         yield f"One machine alone would be faster than {' and '.join(slower)}, if it can hold the model."
 
