@@ -53,7 +53,7 @@ def copy_figures(first: Reading, second: Reading, last: Reading) -> dict[str, fl
     """
     rates = [max(1, sent) / (last.at_s - second.at_s) for sent in _copy_bytes(second, last)]
     remaining_s = max(
-        (status["copy_size_bytes"] * status["copy_recipients"] - status["copy_bytes_sent"]) / rate
+        (status["copy_size_bytes"] * status["copy_recipients"] - status["copy_sent_bytes"]) / rate
         for status, rate in zip(last.sections, rates, strict=True)
     )
     seconds = last.at_s - first.at_s
@@ -67,7 +67,7 @@ def copy_figures(first: Reading, second: Reading, last: Reading) -> dict[str, fl
 
 def _copy_bytes(first: Reading, last: Reading) -> list[int]:
     pairs = zip(first.sections, last.sections, strict=True)
-    return [after["copy_bytes_sent"] - before["copy_bytes_sent"] for before, after in pairs]
+    return [after["copy_sent_bytes"] - before["copy_sent_bytes"] for before, after in pairs]
 
 
 def unequal_machines(folder: Path, steps: int) -> dict[str, Any]:

@@ -157,8 +157,7 @@ INFO: Final = ModeInfo(
             help="Members that this node, as the leader, evicted for wrong results.",
         ),
         Metric(
-            key="copy_bytes_sent",
-            name="copy_sent_bytes",
+            key="copy_sent_bytes",
             counts=True,
             help="Copies of stages sent to other members.",
             unit=Unit.BYTES,

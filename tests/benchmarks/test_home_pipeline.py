@@ -19,7 +19,7 @@ def test_the_slowest_upload_and_its_late_start_decide_the_loss_on_a_crash():
     def reading(minute):
         sending_s = max(0, 60 * minute - 30)
         sections = [
-            {"copy_size_bytes": 30e6, "copy_recipients": 2, "copy_bytes_sent": rate * sending_s}
+            {"copy_size_bytes": 30e6, "copy_recipients": 2, "copy_sent_bytes": rate * sending_s}
             for rate in (1e5, 2e5)
         ]
         return Reading(60 * minute, minute, 0, sections)

@@ -20,7 +20,7 @@ def copies_status(
     stages = range(ledger.settings.stages)
     single = [stage for stage in stages if len(ledger.view.replicas(stage)) == 1]
     status: dict[str, Any] = {
-        "copy_bytes_sent": copying.uploads.pacer.sent_bytes if copying is not None else 0,
+        "copy_sent_bytes": copying.uploads.pacer.sent_bytes if copying is not None else 0,
         "copy_size_bytes": None,
         "copy_recipients": 0,
         "stages_only_once": single if ledger.member is not None else [],
