@@ -25,7 +25,9 @@ def test_a_joiner_with_neither_model_nor_text_takes_the_model_home(machines, spl
     check_report(created.stderr)
     run_file = edit_run_file(founder, steps=35, peers_to_start=2)
     # On so few validation rows, 8-bit activations move the loss by almost the tolerance below.
-    run_file.write_text(run_file.read_text().replace('= "int8"', '= "exact"'))
+    run_file.write_text(
+        run_file.read_text().replace('activations = "int8"', 'activations = "exact"')
+    )
 
     first = founder.start(start)
     first.expect("murmura invite")

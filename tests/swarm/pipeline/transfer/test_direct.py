@@ -129,6 +129,13 @@ def test_stages_without_replicas_fetch_nothing() -> None:
 
 
 def test_a_late_push_is_not_sent_twice(monkeypatch: pytest.MonkeyPatch) -> None:
+    deliver = DirectTransfer._deliver
+
+    async def late(*arguments):
+        await trio.sleep(0.2)
+        return await deliver(*arguments)
+
+    monkeypatch.setattr(DirectTransfer, "_deliver", late)
     monkeypatch.setattr("murmura.swarm.pipeline.transfer.direct._PUSH_WAIT_S", 0.0)
     fetches = virtual_time.run(train_without_replicas)
     assert fetches
