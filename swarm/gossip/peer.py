@@ -9,7 +9,6 @@ from __future__ import annotations
 import functools
 import itertools
 import logging
-import math
 import random
 import time
 from collections.abc import Awaitable, Callable
@@ -28,7 +27,6 @@ from murmura.protocols.core import (
     Trained,
 )
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.frames import Limits, TensorSpec
 from murmura.protocols.gossip.catching_up import LEAD_MIN
 from murmura.protocols.gossip.events import (
     AdoptModel,
@@ -40,13 +38,10 @@ from murmura.protocols.gossip.events import (
     FetchModel,
     GossipEffect,
     GossipEvent,
-    ModelArrived,
     ModelFailed,
     ModelFetched,
     OfferAnswered,
     OfferFailed,
-    PushAnswered,
-    PushFailed,
     PushModel,
     RollBack,
     RolledBack,
@@ -61,7 +56,6 @@ from murmura.protocols.gossip.messages import (
     ModelOffer,
     OfferWanted,
     Push,
-    PushAnswer,
     decode_message_untrusted,
     encode_message,
     signed_bytes,
@@ -72,16 +66,15 @@ from murmura.protocols.validation import Validation
 from murmura.swarm.calls import (
     CALL_FAILURES,
     Answer,
-    CallError,
     Incoming,
-    Refusal,
-    WireTensor,
 )
-from murmura.swarm.calls.endpoints import HEADER_BYTES, SHORT, Endpoint
+from murmura.swarm.calls.endpoints import SHORT, Endpoint
 from murmura.swarm.gossip.arithmetic import Averaging
 from murmura.swarm.gossip.info import MODE, MODEL
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.models import Received as ReceivedModel
+from murmura.swarm.gossip.receiving import Receiver
+from murmura.swarm.gossip.sending import Sender
 from murmura.swarm.learner.model import Correction, TrainedBatch
 from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import RunContext
@@ -90,19 +83,11 @@ from murmura.swarm.state.abandoned import Abandoned
 from murmura.swarm.state.part import Part
 from murmura.swarm.state.snapshot import Snapshot, expected_specs
 from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots, run_sized
-from murmura.swarm.tensors.wire import from_wire, to_wire
 from murmura.swarm.whole_model.peer import Hooks, RunBatch, WholeModelPeer
 
 log = logging.getLogger(__name__)
 
 GOSSIP_SERVICE: Final = "gossip"
-_FIRST_PUSH_S: Final = 20.0
-"""Timeout of the first push to a peer. Later timeouts adapt to its measured push time."""
-_PUSH_BYTES_PER_S: Final = 64 * 1024
-"""A large push continues for as long as it keeps this rate."""
-_SMALL_PUSH_BYTES: Final = 1 << 20
-_MEASURED_BYTES_PER_S: Final = 100e6
-"""The slowest rate at which a neighbour may check a push before it responds."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -145,7 +130,6 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         self._models = models
         self._has_data = has_data
         run = context.run
-        self._deadlines = run.deadlines
         self.core = Gossip(
             context.me,
             models.spec,
@@ -165,24 +149,22 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         )
         self.divergence = self.core.divergence
         self._handles = itertools.count(1)
-        self._answers: dict[int, trio.Event] = {}
-        self._verdicts: dict[int, PushAnswer] = {}
-        self._push_s: dict[PeerID, float] = {}
-        """Estimated duration of a push to each peer."""
+        self._sender = Sender(run, models, ask=self._ask, feed=self._driver.feed)
+        self._receiver = Receiver(
+            self.core, models, resources.codec, handles=self._handles, feed=self._driver.feed
+        )
         self.snapshots = Snapshots(lambda name: None, resources.compute, resources.codec)
         self._offered: Snapshot | None = None
         self._offered_of: tuple[int, int] | None = None
         self._send_job, self._jobs = trio.open_memory_channel[Callable[[], Awaitable[None]]](2)
         """The core requests one job at a time, possibly preceded by the adoption of a model."""
-        largest = max(part.elements for part in models.parts)
-        body = largest * models.learner.flat.element_size()
-        self.limits = Limits(header_bytes_max=HEADER_BYTES, body_bytes_max=body, tensors_max=1)
+        self.limits = self._receiver.limits
         """Limits of a message to the `gossip` service.
 
         Any member may send a body as large as a part, because a neighbour may discover us first and
         must not be blamed for it. The node's guard bounds the memory that non-members can use.
         """
-        context.guard.allow_body(body)
+        context.guard.allow_body(self.limits.body_bytes_max)
         self._offer_s = offer_wait_s(models.table.elements)
         self._offer_lock = trio.Lock()
         self.snapshots_taken = 0
@@ -227,13 +209,12 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
                 self._do_next(self._adopt, adopted.vector, trained)
             case PushModel():
                 self._start(
-                    self._push,
+                    self._sender.push,
                     effect,
                     self._models.open_part(effect.push.sequence, effect.push.part),
                 )
-            case AnswerPush(handle, answer):
-                self._verdicts[handle] = answer
-                self._answers[handle].set()
+            case AnswerPush():
+                self._receiver.answer(effect)
             case DropModel(handle):
                 self._models.received.pop(handle, None)
             case AskOffer(peer):
@@ -358,37 +339,6 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             await self._hooks.stepped()
         self._driver.feed(RolledBack(trio.current_time()))
 
-    # --- outgoing pushes ---
-
-    async def _push(self, effect: PushModel, part: Tensor) -> None:
-        peer = effect.peer
-        push = effect.push
-        began_s = trio.current_time()
-        try:
-            verdict = await self._ask(
-                peer,
-                push,
-                PushAnswer,
-                [to_wire(part)],
-                deadline_s=self._deadline_s(peer) + part.nbytes / _MEASURED_BYTES_PER_S,
-                rate_min=_PUSH_BYTES_PER_S if part.nbytes > _SMALL_PUSH_BYTES else math.inf,
-            )
-        except CALL_FAILURES as error:
-            busy = isinstance(error, CallError) and error.code == "busy"
-            log.debug("push failed: peer=%s reason=%s", peer, error)
-            self._driver.feed(PushFailed(trio.current_time(), effect.call, busy))
-            return
-        finally:
-            self._models.close_part(push.sequence)
-        took_s = trio.current_time() - began_s
-        self._push_s[peer] = 0.8 * self._push_s.get(peer, took_s) + 0.2 * took_s
-        self._driver.feed(PushAnswered(trio.current_time(), effect.call, verdict))
-
-    def _deadline_s(self, peer: PeerID) -> float:
-        usual_s = self._push_s.get(peer)
-        wanted_s = _FIRST_PUSH_S if usual_s is None else 8 * usual_s
-        return min(max(wanted_s, self._deadlines.floor_s), self._deadlines.ceiling_s)
-
     # --- request handlers ---
 
     async def answer(self, incoming: Incoming) -> Answer:
@@ -396,7 +346,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         message = decode_message_untrusted(incoming.message)
         match message:
             case Push():
-                return Answer(encode_message(await self._take_push(incoming, message)))
+                return Answer(encode_message(await self._receiver.take(incoming, message)))
             case OfferWanted():
                 incoming.timeout.deadline += self._offer_s
                 async with self._offer_lock:  # one copy, however many ask
@@ -405,51 +355,6 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
                 return self._heard(incoming, message)
             case _:
                 raise RemoteProtocolError(f"{type(message).__name__} is not a request")
-
-    async def _take_push(self, incoming: Incoming, push: Push) -> PushAnswer:
-        """Compute a push's moments, pass them to the core and return its verdict."""
-        handle = next(self._handles)
-        expected = self._part_spec(push.part)
-        wire = incoming.tensors[0] if incoming.tensors else None
-        right = wire is not None and wire.spec == expected
-        finite = True
-        if wire is not None and right and not self.core.starting:
-            vector = from_wire(wire)
-            measured = await self._codec.run(self._models.measure, vector, push.part)
-            finite = measured.finite
-            self._models.received[handle] = ReceivedModel(incoming.peer, vector, measured, push)
-        elif right:
-            raise Refusal("busy", "this peer is still looking for its first model", 1.0)
-        answered = self._answers[handle] = trio.Event()
-        try:
-            self._driver.feed(
-                ModelArrived(
-                    trio.current_time(),
-                    incoming.peer,
-                    push,
-                    handle,
-                    elements=_elements(wire),
-                    dtype_right=wire is not None
-                    and expected is not None
-                    and wire.spec.dtype == expected.dtype,
-                    finite=finite,
-                )
-            )
-            await answered.wait()
-        finally:
-            del self._answers[handle]
-            answer = self._verdicts.pop(handle, None)
-            if answer is None or answer.verdict != "taken":
-                self._models.received.pop(handle, None)
-        assert answer is not None
-        return answer
-
-    def _part_spec(self, part: int) -> TensorSpec | None:
-        if part >= len(self._models.parts):
-            return None
-        table = self._models.parts[part]
-        flat = self._models.learner.flat
-        return TensorSpec(str(flat.dtype).removeprefix("torch."), (table.elements,))
 
     async def _offer(self) -> ModelOffer:
         """Return the offer of our fetchable model, which is hashed on demand."""
@@ -542,8 +447,3 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             if offer.root:
                 return await self._fetched(peer, offer)
         return None
-
-
-def _elements(wire: WireTensor | None) -> int:
-    """Count the elements in a body. One that is not a vector yields an invalid count."""
-    return wire.spec.shape[0] if wire is not None and len(wire.spec.shape) == 1 else 0

@@ -6,7 +6,7 @@ import trio
 from murmura.protocols.gossip.messages import PushAnswer, encode_message
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.swarm.calls import Answer, Guard, GuardLimits, Service
-from murmura.swarm.gossip import peer
+from murmura.swarm.gossip import peer, sending
 from murmura.swarm.gossip.arithmetic import average_, moments
 from murmura.swarm.gossip.table import Table
 from tests.swarm.gossip import test_peer
@@ -24,9 +24,9 @@ def test_a_push_may_exceed_the_default_byte_budget(tmp_path, monkeypatch):
 
 
 def test_the_first_push_gets_time_for_its_bytes(tmp_path, monkeypatch):
-    monkeypatch.setattr(peer, "_FIRST_PUSH_S", 2.0)
-    monkeypatch.setattr(peer, "_SMALL_PUSH_BYTES", 1000)
-    monkeypatch.setattr(peer, "_PUSH_BYTES_PER_S", 500)
+    monkeypatch.setattr(sending, "_FIRST_PUSH_S", 2.0)
+    monkeypatch.setattr(sending, "_SMALL_PUSH_BYTES", 1000)
+    monkeypatch.setattr(sending, "_PUSH_BYTES_PER_S", 500)
 
     async def take(incoming):
         return Answer(encode_message(PushAnswer("taken")))
