@@ -40,7 +40,7 @@ def _step(run: RunSpec, choices: Choices, found: Findings) -> StepTime:
     """Adapters need no weight gradients, but a stage that fills its GPU recomputes its layers."""
     info = info_of(run.mode)
     assert info.step_time is not None
-    parameters = run.model.require(HuggingFaceSpec).layer_parameters
+    parameters = run.model.require(HuggingFaceSpec).active_layer_parameters
     layer_flops = 6 * parameters * found.data.sequence_tokens
     speeds = choices.stage_flops or (GPU_FLOPS,) * choices.stages
     costs = info.part_costs(run)

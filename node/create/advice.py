@@ -36,7 +36,7 @@ def advice_on(run: RunSpec, choices: Choices, found: Findings) -> Iterator[str]:
     if not (found.has_weights or choices.size):
         yield f"Warning: {model.folder} has no weights, so the model is trained from scratch"
     if not (found.has_weights or choices.own_data):
-        yield from _length_warnings(found, model.parameters, passes)
+        yield from _length_warnings(found, model.active_parameters, passes)
 
 
 def _sharing_advice(choices: Choices, *, pretrained: bool) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Choose a Llama architecture with a given number of parameters."""
+"""Choose a Llama architecture, or a mixture of experts like it, with a given number of parameters."""
 
 from __future__ import annotations
 
@@ -8,6 +8,9 @@ from typing import Any, Final
 
 from murmura.node.errors import ConfigError
 
+MIXTURE_TYPE: Final = "qwen3_moe"
+_BALANCE: Final = 0.01
+"""The weight of the balance loss in OLMoE (arXiv:2409.02060)."""
 _WIDTHS: Final = (
     *range(32, 256, 32),
     *range(256, 512, 64),
@@ -28,7 +31,9 @@ class Llama:
     width: int
     layers: int
     hidden: int
-    """The width of the feed-forward layers."""
+    """The width of the feed-forward layers, or of each expert."""
+    experts: int = 0
+    """Per layer. A mixture also normalizes its queries and keys."""
 
     @property
     def heads(self) -> int:
@@ -44,7 +49,11 @@ class Llama:
     @property
     def layer_parameters(self) -> int:
         attention = 2 * self.width * (self.width + self.width // self.heads * self.kv_heads)
-        return attention + 3 * self.width * self.hidden + 2 * self.width
+        dense = attention + 2 * self.width
+        if not self.experts:
+            return dense + 3 * self.width * self.hidden
+        with_router = self.experts * self.width * (3 * self.hidden + 1)
+        return dense + 2 * self.width // self.heads + with_router
 
     @property
     def parameters(self) -> int:
@@ -68,21 +77,43 @@ class Llama:
             "tie_word_embeddings": self.tied,
             "bos_token_id": bos,
             "eos_token_id": eos,
+            **(self._mixture_keys() if self.experts else {}),
+        }
+
+    def _mixture_keys(self) -> dict[str, Any]:
+        return {
+            "architectures": ["Qwen3MoeForCausalLM"],
+            "model_type": MIXTURE_TYPE,
+            "head_dim": self.width // self.heads,
+            "intermediate_size": self.hidden * _active(self.experts),
+            "moe_intermediate_size": self.hidden,
+            "num_experts": self.experts,
+            "num_experts_per_tok": _active(self.experts),
+            "norm_topk_prob": True,
+            "router_aux_loss_coef": _BALANCE,
         }
 
 
-def llama_of_size(parameters: int, *, tokens: int, stages: int = 0) -> Llama:
+def llama_of_size(parameters: int, *, tokens: int, stages: int = 0, experts: int = 0) -> Llama:
     """Return a model of about this size, embeddings included. Raises ConfigError.
 
     Args:
       tokens: the size of the tokenizer's vocabulary.
       stages: of a pipeline, which cannot tie the embeddings and needs a layer for each.
+      experts: per layer. Those that a token uses are together as wide as a dense layer.
     """
     vocabulary = -(-tokens // 64) * 64
     tied = not stages and parameters < _TIED_BELOW
     layers = max(_LAYERS_MIN, stages)
     smallest = [
-        Llama(vocabulary=vocabulary, tied=tied, width=w, layers=layers, hidden=_rounded(3 * w, w))
+        Llama(
+            vocabulary=vocabulary,
+            tied=tied,
+            width=w,
+            layers=layers,
+            hidden=_rounded(3 * w / _active(experts), w),
+            experts=experts,
+        )
         for w in _WIDTHS
     ]
     if not (fitting := [model for model in smallest if model.parameters <= parameters]):
@@ -94,11 +125,17 @@ def llama_of_size(parameters: int, *, tokens: int, stages: int = 0) -> Llama:
     return min((_grown(model, parameters) for model in fitting), key=_distortion)
 
 
+def _active(experts: int) -> int:
+    """Return the experts per token. With only one, the router would get no gradient."""
+    return max(2, min(8, experts // 8)) if experts else 1
+
+
 def _grown(model: Llama, parameters: int) -> Llama:
     """Add layers, and make up the difference in the feed-forward width."""
     layers = model.layers + round((parameters - model.parameters) / model.layer_parameters)
     model = replace(model, layers=layers)
-    hidden = model.hidden + (parameters - model.parameters) / (3 * model.width * layers)
+    per_unit = 3 * model.width * layers * max(1, model.experts)
+    hidden = model.hidden + (parameters - model.parameters) / per_unit
     return replace(model, hidden=_rounded(hidden, model.width))
 
 

@@ -11,6 +11,7 @@ from murmura.protocols.run.training import Goal
 from murmura.protocols.run.traits import Feature
 
 EXPERT_RANK: Final = 16
+DEFAULT_TOKENIZER: Final = "HuggingFaceTB/SmolLM2-135M"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,6 +41,8 @@ class Choices:
     chat_template: bool = True
     model: str = ""
     size: int = 0
+    moe: int = 0
+    """Experts per layer of the model that `size` creates."""
     tokenizer: str = ""
     stages: int = 0
     rank: int = 0

@@ -46,7 +46,7 @@ _RULES: Final = (
         lambda c: c.experts and c.mode, "experts are trained apart, so --experts excludes --mode"
     ),
     _Refuse(lambda c: c.fedprox is not None and not c.own_data, "--fedprox requires --own-data"),
-    _Refuse(lambda c: c.mode and not c.own_data, "--mode requires --own-data"),
+    _Refuse(lambda c: c.mode == "pipeline" and not c.stages, "--mode pipeline requires --stages"),
     _Need(lambda c: c.own_data, "--own-data", Feature.OWN_DATA),
     _Need(lambda c: c.fedprox, "--fedprox", Feature.SHARED_MODEL),
     _Need(lambda c: c.members, "--members", Feature.SHARED_MODEL),
@@ -57,9 +57,8 @@ _RULES: Final = (
     _Need(lambda c: c.shards, "--shards", Feature.SHARDS),
     _Need(lambda c: c.upload, "--upload", Feature.UPLOAD),
     # The model
-    _Refuse(
-        lambda c: bool(c.size) != bool(c.tokenizer), "--size and --tokenizer require each other"
-    ),
+    _Refuse(lambda c: c.tokenizer and not c.size, "--tokenizer requires --size"),
+    _Refuse(lambda c: c.moe and not c.size, "--moe requires --size"),
     _Refuse(
         lambda c: c.size and (c.model or c.rank),
         "--size creates a new model, so it excludes --model and --lora",

@@ -61,5 +61,15 @@ def model_table(model: HuggingFaceSpec, *, has_weights: bool) -> Commented:
             {"rank": lora.rank, "alpha": lora.alpha, "targets": lora.targets},
             "the base model is frozen; only low-rank adapters are trained",
         )
+    if mixture := model.mixture:
+        keys: Table = {
+            "experts": mixture.experts,
+            "active": mixture.active,
+            "parameters": mixture.parameters,
+            "balance": Commented(mixture.balance or None, "keeps all experts in use"),
+        }
+        table["mixture"] = Commented(
+            keys, f"a token passes through {model.active_parameters / 1e6:,.1f} million parameters"
+        )
     origin = "fine-tuned from pretrained weights" if has_weights else "trained from scratch"
     return Commented(table, f"{model.parameters / 1e6:,.1f} million parameters; {origin}")

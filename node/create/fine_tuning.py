@@ -65,7 +65,7 @@ def _work(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Work:
     data = found.data
     flops = sum(choices.stage_flops) or found.cores * FLOPS_PER_CORE
     # Frozen weights have no gradient, which saves a third of the work.
-    per_second = flops / ((4 + 2 * model.trained_share) * model.parameters)
+    per_second = flops / ((4 + 2 * model.trained_share) * model.active_parameters)
     tokens = choices.length.in_tokens(
         per_pass=data.tokens,
         per_second=per_second,

@@ -10,25 +10,28 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
-from murmura.node.create.choices import Choices
+from murmura.node.create.choices import DEFAULT_TOKENIZER, Choices
 from murmura.node.create.downloads import download_notes
 from murmura.node.create.draft import Commented, Draft
 from murmura.node.create.hub import model_on_disk
 from murmura.node.create.sized_model import create_model
 from murmura.node.errors import ConfigError
 from murmura.protocols.run import HuggingFaceSpec
-from murmura.protocols.run.model import HubRevision
+from murmura.protocols.run.model import HubRevision, MixtureSpec
 from murmura.swarm.data.corpus.survey import DEFAULT_LIMITS, Limits
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.hub_repository import HubError
 from murmura.swarm.export.huggingface.precision import stored_dtype
 from murmura.swarm.files.hub_model import HubModel
 from murmura.swarm.files.weights import weights_digest
+from murmura.swarm.huggingface.causal_lm import outline
 from murmura.swarm.huggingface.cutting import check_cut
 from murmura.swarm.huggingface.gguf import unpack_gguf
 from murmura.swarm.huggingface.hub import find_fetched, is_hub_name
-from murmura.swarm.huggingface.loss import check_loss_in_pipeline
+from murmura.swarm.huggingface.loss import check_loss_in_pipeline, router_loss_weight
+from murmura.swarm.huggingface.mixture import configured_balance, mixture_of
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.folder import GGUF_SUFFIX, is_partial, weight_files
@@ -60,9 +63,10 @@ class ModelFolder:
         if origin is None and is_partial(path):
             raise DataError(f"{path} has only some stages' weights: name a complete model")
         self.spec, self.has_weights = self._describe(choices)
-        config = open_config(path)
+        config = self._config
         if choices.stages:
-            check_loss_in_pipeline(config)
+            if not self.spec.has_balance:
+                check_loss_in_pipeline(config)
             check_cut(path)
         if choices.rank and not self.has_weights:
             raise DataError(f"{path} has no weights; LoRA needs a pretrained model")
@@ -97,7 +101,22 @@ class ModelFolder:
         return draft.with_keys("model", keys)
 
     def _describe(self, choices: Choices) -> tuple[HuggingFaceSpec, bool]:
-        return self._described(tied=False if choices.stages else None, rank=choices.rank)
+        spec, has_weights = self._described(
+            tied=False if choices.stages else None, rank=choices.rank
+        )
+        mixture = self._mixture
+        # A pretrained model keeps the library's loss, which only a whole model can compute.
+        if mixture and (not has_weights or (choices.stages and router_loss_weight(self._config))):
+            mixture = replace(mixture, balance=configured_balance(self._config))
+        return replace(spec, mixture=mixture), has_weights
+
+    @functools.cached_property
+    def _config(self) -> Any:
+        return open_config(self.path)
+
+    @functools.cached_property
+    def _mixture(self) -> MixtureSpec | None:
+        return mixture_of(outline(self._config))
 
     @functools.cached_property
     def _stored_dtype(self) -> str:
@@ -126,8 +145,16 @@ def _without_weights(choices: Choices, say: Callable[[str], None]) -> ModelFolde
 
 def _directory(choices: Choices, say: Callable[[str], None]) -> Path:
     if choices.size:
+        if not choices.tokenizer:
+            say(
+                f"Using the tokenizer of {DEFAULT_TOKENIZER}, which suits English and code; see --tokenizer"
+            )
         return create_model(
-            choices.size, choices.tokenizer, context=choices.context, stages=choices.stages
+            choices.size,
+            choices.tokenizer or DEFAULT_TOKENIZER,
+            context=choices.context,
+            stages=choices.stages,
+            experts=choices.moe,
         )
     path = Path(model_on_disk(choices.model, say)).expanduser().absolute()
     return unpack_gguf(path) if path.suffix == GGUF_SUFFIX else path

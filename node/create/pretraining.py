@@ -31,7 +31,7 @@ def design(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Design:
 def _work(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Work:
     data = found.data
     flops = sum(choices.stage_flops) or found.cores * FLOPS_PER_CORE
-    per_second = flops / (6 * model.parameters)
+    per_second = flops / (6 * model.active_parameters)
     tokens = choices.length.in_tokens(
         per_pass=data.tokens,
         per_second=per_second,
@@ -63,4 +63,5 @@ def _optimizer(choices: Choices, model: HuggingFaceSpec, step_tokens: float) -> 
         "lr": choices.lr or two_digits(rates.lr),
         "embedding_scale": two_digits(rates.embedding_scale),
         "head_scale": two_digits(rates.head_scale),
+        "experts": True if model.mixture else None,
     }

@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.node.create.architecture import llama_of_size
+from murmura.node.create.architecture import MIXTURE_TYPE, llama_of_size
 from murmura.node.create.created_files import store_created
 from murmura.node.create.scaling_rules import context_for
 from murmura.node.errors import ConfigError, file_error
@@ -24,18 +24,22 @@ _TOKENIZER_FILES: Final = (
 )
 
 
-def create_model(size: int, tokenizer: str, *, context: int = 0, stages: int = 0) -> Path:
+def create_model(
+    size: int, tokenizer: str, *, context: int = 0, stages: int = 0, experts: int = 0
+) -> Path:
     """Return the directory. `tokenizer` is a directory or a Hub model. Raises NodeError."""
     try:
         files = _tokenizer_files(tokenizer)
-        loaded = _loaded(files)
+        loaded = _loaded(files, MIXTURE_TYPE if experts else "llama")
     except DataError as error:
         raise ConfigError(str(error)) from error
     except OSError as error:
         raise file_error(error, f"cannot read the tokenizer {tokenizer}") from error
     if loaded.eos_token_id is None:
         raise ConfigError(f"the tokenizer {tokenizer} has no EOS token to separate documents")
-    model = llama_of_size(size, tokens=max(loaded.get_vocab().values()) + 1, stages=stages)
+    model = llama_of_size(
+        size, tokens=max(loaded.get_vocab().values()) + 1, stages=stages, experts=experts
+    )
     config = model.config(
         context=context or context_for(model.parameters),
         bos=loaded.bos_token_id,
@@ -57,9 +61,10 @@ def _tokenizer_files(place: str) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in paths if path.is_file()}
 
 
-def _loaded(files: dict[str, bytes]) -> Any:
-    """Load the tokenizer as part of a Llama, because the model type can change its behaviour."""
+def _loaded(files: dict[str, bytes], model_type: str) -> Any:
+    """Load the tokenizer as part of a model, whose type can change its behaviour."""
+    config = json.dumps({"model_type": model_type}).encode()
     with tempfile.TemporaryDirectory(prefix="murmura-tokenizer-") as folder:
-        for name, content in (files | {CONFIG: b'{"model_type": "llama"}'}).items():
+        for name, content in (files | {CONFIG: config}).items():
             Path(folder, name).write_bytes(content)
         return load_tokenizer(Path(folder))

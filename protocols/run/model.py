@@ -155,6 +155,10 @@ class ByteTransformerSpec(ModelSettings):
         return 12 * self.width**2
 
     @property
+    def active_layer_parameters(self) -> int:
+        return self.layer_parameters
+
+    @property
     def parameters(self) -> int:
         """The approximate parameter count."""
         return self.layers * self.layer_parameters + 2 * self.vocabulary * self.width
@@ -273,6 +277,31 @@ def is_expert_target(target: str) -> bool:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class MixtureSpec:
+    """The experts of a mixture-of-experts model, as in its config, and their balance loss."""
+
+    experts: Annotated[int, Range(1, 1 << 20)]
+    """Experts per layer."""
+    active: Annotated[int, Range(1, 1 << 20)]
+    """Experts per token and layer."""
+    parameters: Annotated[int, Range(1, 1 << 40)]
+    """Parameter count of all experts in all layers."""
+    balance: Annotated[float, Range(0.0, 10.0)] = 0.0
+    """Weight of a loss that spreads each sequence evenly over each layer's experts. It replaces the
+    router loss of the model's config, and is not included in reported losses.
+    """
+
+    def __post_init__(self) -> None:
+        if self.active > self.experts:
+            raise SchemaError("active", f"must be at most experts ({self.experts})")
+
+    @property
+    def idle_parameters(self) -> int:
+        """The parameter count of the experts that a token does not pass through."""
+        return self.parameters * (self.experts - self.active) // self.experts
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class HuggingFaceSpec(ModelSettings):
     """A `transformers` causal language model in a `save_pretrained` directory.
 
@@ -281,7 +310,7 @@ class HuggingFaceSpec(ModelSettings):
     """
 
     TOKENS: ClassVar[str] = "int32"
-    ADDED: ClassVar[tuple[str, ...]] = ("lora", "files", "base_bits", "hub", "revision")
+    ADDED: ClassVar[tuple[str, ...]] = ("lora", "files", "base_bits", "hub", "revision", "mixture")
     LOCAL: ClassVar[tuple[str, ...]] = ("folder",)
 
     has_tokenizer = True
@@ -307,6 +336,8 @@ class HuggingFaceSpec(ModelSettings):
     """Data type of the trained parameters."""
     lora: LoraSpec | None = None
     """Train only adapters."""
+    mixture: MixtureSpec | None = None
+    """The model is a mixture of experts."""
     base_bits: Literal[4, 8, 16, 32] = 32
     """Maximum bits per frozen weight. 16 is lossless for a model published in 16 bits."""
     files: Literal[1, 2] = 1
@@ -325,6 +356,8 @@ class HuggingFaceSpec(ModelSettings):
             raise SchemaError("hub", "must be a model's name, as in owner/name")
         if self.hub and not COMMIT.fullmatch(self.revision):
             raise SchemaError("revision", "must be a commit of 40 hex digits")
+        if self.mixture is not None and self.mixture.parameters >= self.parameters:
+            raise SchemaError("mixture.parameters", "must be fewer than the model's")
         if self.hub and self.files != 2:
             raise SchemaError("files", "must be 2 for a model from the Hub")
 
@@ -356,7 +389,7 @@ class HuggingFaceSpec(ModelSettings):
     @property
     def head_layers(self) -> int:
         """Cost is proportional to parameters, so a small model's head costs as much as several layers."""
-        return round(self.end_parameters / self.layer_parameters)
+        return round(self.end_parameters / self.active_layer_parameters)
 
     @property
     def is_quantized(self) -> bool:
@@ -373,6 +406,20 @@ class HuggingFaceSpec(ModelSettings):
         """The parameter count of one layer, assuming that all are equal."""
         ends = self.end_parameters * (1 if self.tied else 2)
         return max(1, (self.parameters - ends) // self.layers)
+
+    @property
+    def has_balance(self) -> bool:
+        return self.mixture is not None and self.mixture.balance > 0
+
+    @property
+    def active_parameters(self) -> int:
+        """The parameters that a token passes through, which determine the computation."""
+        return self.parameters - (self.mixture.idle_parameters if self.mixture else 0)
+
+    @property
+    def active_layer_parameters(self) -> int:
+        idle = self.parameters - self.active_parameters
+        return max(1, self.layer_parameters - idle // self.layers)
 
     @property
     def trained_share(self) -> float:

@@ -90,6 +90,8 @@ class SgdSpec(ScheduleSpec):
 class MuonSpec(ScheduleSpec):
     """Muon for the hidden matrices and Adam for all other parameters. `lr` scales every rate."""
 
+    ADDED: ClassVar[tuple[str, ...]] = (*ScheduleSpec.ADDED, "experts")
+
     kind: Literal["muon"]
     lr: AboveZero = 0.02
     embedding_scale: NonNegative = 3.0
@@ -104,6 +106,8 @@ class MuonSpec(ScheduleSpec):
     """Added to Adam's denominator for numerical stability."""
     weight_decay: NonNegative = 0.02
     """For the hidden matrices only."""
+    experts: bool = False
+    """The stacked weights of a mixture's experts are hidden matrices too. Otherwise they use Adam."""
 
 
 OptimizerSpec: TypeAlias = AdamWSpec | SgdSpec | MuonSpec

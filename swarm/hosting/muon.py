@@ -58,6 +58,8 @@ class FlatMuon:
         for piece in FlatLayout.of(module).pieces:
             if piece.name in embeddings:
                 self._adam.append((slice(piece.start, piece.end), spec.embedding_scale))
+            elif spec.experts and len(piece.shape) == 3 and ".experts." in piece.name:
+                by_shape[tuple(sorted(piece.shape[1:]))] += _each_expert(piece)
             elif len(piece.shape) != 2 or piece.name.endswith(_HEADS):
                 self._adam.append((slice(piece.start, piece.end), spec.head_scale))
             else:
@@ -94,6 +96,12 @@ class FlatMuon:
             self._parameters[span].addcdiv_(
                 self._exp_avg[span], denominator, value=-rate * scale / first
             )
+
+
+def _each_expert(piece: Piece) -> list[Piece]:
+    size = math.prod(piece.shape[1:])
+    starts = range(piece.start, piece.end, size)
+    return [Piece(piece.name, piece.shape[1:], start, start + size) for start in starts]
 
 
 def _stacked(vector: Tensor, pieces: list[Piece]) -> Tensor:

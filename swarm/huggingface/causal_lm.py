@@ -12,11 +12,13 @@ from safetensors.torch import load_file
 from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.hosting.device import device_of
+from murmura.swarm.data.sequences import PADDING
+from murmura.swarm.hosting.device import device_of, send
 from murmura.swarm.huggingface.drawn import redraw
 from murmura.swarm.huggingface.frozen import FrozenWeight
 from murmura.swarm.huggingface.fused import fuse_adapters
 from murmura.swarm.huggingface.loss import row_sums, token_losses
+from murmura.swarm.huggingface.mixture import Balance, with_loss
 from murmura.swarm.huggingface.recomputation import recomputing
 from murmura.swarm.huggingface.weights import Tensors, Weights, fill
 from murmura.swarm.model_files.composite import TYPES, composite_name
@@ -53,6 +55,7 @@ class CausalLm(StageModule):
         self.cut = cut
         self.activations: Activations | None = None
         """Their estimated size, which `activation_budget` limits."""
+        self.balance: Balance | None = None
         self.can_chunk = True
         self.is_fused = False
 
@@ -83,7 +86,11 @@ class CausalLm(StageModule):
             if self.cut.is_last:
                 return cast("Tensor", self.network(**self._inputs(x), use_cache=False).logits)
             base = getattr(self.network, str(self.network.base_model_prefix))
-            return cast("Tensor", base(**self._inputs(x), use_cache=False).last_hidden_state)
+            output = base(**self._inputs(x), **self.options())
+        if self.balance is None or not torch.is_grad_enabled():
+            return cast("Tensor", output.last_hidden_state)
+        loss = self.sequence_weight * self._balance_losses(output, x).sum()
+        return with_loss(output.last_hidden_state, loss)
 
     def loss(self, x: Tensor, targets: Tensor) -> Tensor:
         """Return each sequence's mean cross entropy in nats per token, (B,).
@@ -91,8 +98,28 @@ class CausalLm(StageModule):
         For conversations (`swarm.data.sequences`), their mean is that over the step's answer tokens.
         """
         predicts = targets >= 0
-        losses, _ = token_losses(self, predicts, targets[predicts].long(), **self._inputs(x))
-        return row_sums(losses, predicts) / targets.size(1) * _share_of_answers(targets)
+        losses, output = token_losses(self, predicts, targets[predicts].long(), **self._inputs(x))
+        rows = row_sums(losses, predicts) / targets.size(1) * _share_of_answers(targets)
+        return self.with_balance(rows, output, x)
+
+    def options(self) -> dict[str, bool]:
+        """Return the network's arguments for training and validation."""
+        if self.balance is None:
+            return {"use_cache": False}
+        return {"use_cache": False, "output_router_logits": torch.is_grad_enabled()}
+
+    def with_balance(self, rows: Tensor, output: Any, x: Tensor) -> Tensor:
+        """Add the gradient of the balance loss to the sequences' losses (B,), but not its value."""
+        if self.balance is None or not torch.is_grad_enabled():
+            return rows
+        losses = self._balance_losses(output, x)
+        return rows + (losses - losses.detach())
+
+    def _balance_losses(self, output: Any, x: Tensor) -> Tensor:
+        """Only tokens show padding. A pipeline has none if its microbatches are single sequences."""
+        assert self.balance is not None
+        counted = x != PADDING if self.cut.is_first else torch.ones(x.shape[:2], dtype=torch.bool)
+        return self.balance.losses(output.router_logits, send(counted, device_of(self)))
 
     def _inputs(self, x: Tensor) -> dict[str, Tensor]:
         return {"input_ids": _tokens(x)} if self.cut.is_first else {"inputs_embeds": x}

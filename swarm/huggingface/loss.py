@@ -13,6 +13,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.sequences import IGNORED, PADDING
 from murmura.swarm.hosting.device import device_of, send
 from murmura.swarm.huggingface import fused
+from murmura.swarm.huggingface.mixture import configured_balance
 from murmura.swarm.huggingface.packing import Pack, can_pack, packed_attention
 from murmura.swarm.huggingface.recomputation import chunked_cross_entropy, logits_of, recomputing
 
@@ -30,23 +31,23 @@ def example_losses(module: nn.Module, x: Tensor, targets: Tensor) -> Tensor:
       targets: (B, T), as `swarm.data.corpus.samplers.ExampleSampler` describes. If they and the
         tokens are on the host, this does not wait for the model's device.
     """
-    network: Any = module.network
+    model: Any = module
     targets = targets.cpu()
     mean_targets = targets[:, 0].view(torch.float32).clamp(min=_MEAN_TARGETS_MIN)
     labels = F.pad(targets[:, 1:].long(), (0, 1), value=IGNORED)
     predicts = labels != IGNORED
     losses, output = _forward(module, x, predicts, labels[predicts])
     rows = row_sums(losses, predicts) / send(mean_targets, losses.device)
-    if module.training and (router_loss := getattr(output, "aux_loss", None)) is not None:
-        rows = rows + router_loss_weight(network.config) * router_loss
+    if model.balance is not None:
+        rows = model.with_balance(rows, output, x)
+    elif module.training and (router_loss := getattr(output, "aux_loss", None)) is not None:
+        rows = rows + router_loss_weight(model.network.config) * router_loss
     return rows
 
 
 def router_loss_weight(config: Any) -> float:
     """Return the weight of a mixture of experts' load-balancing loss; 0 if the config has none."""
-    if not getattr(config, "output_router_logits", False):
-        return 0.0
-    return float(getattr(config, "router_aux_loss_coef", getattr(config, "aux_loss_coef", 0.0)))
+    return configured_balance(config) if getattr(config, "output_router_logits", False) else 0.0
 
 
 def check_loss_in_pipeline(config: Any) -> None:
@@ -54,7 +55,7 @@ def check_loss_in_pipeline(config: Any) -> None:
     if router_loss_weight(config):
         raise DataError(
             "this model's loss includes a router term over all layers, which a pipeline cannot"
-            " compute: train it whole, or set output_router_logits to false in its config.json"
+            " compute: set model.mixture.balance, as `murmura new PATH --stages N` does, or train it whole"
         )
 
 
@@ -78,7 +79,7 @@ def _forward(module: Any, x: Tensor, predicts: Tensor, labels: Tensor) -> tuple[
     device = device_of(module)
     tokens = x.long().clamp(min=0)
     config = module.network.config
-    if not can_pack(config, x.size(1)):
+    if module.balance is not None or not can_pack(config, x.size(1)):
         tokens = send(tokens, device)
         mask = send((x != PADDING).long(), device)
         return token_losses(module, predicts, labels, input_ids=tokens, attention_mask=mask)
@@ -101,6 +102,7 @@ def token_losses(
     device = device_of(module)
     places = _places(predicts, device)
     labels = send(labels, device)
+    inputs |= module.options()
     with recomputing(network, savings.recomputed_layers):
         if savings.chunked_loss and module.can_chunk and len(labels):
             output, states = _predict(network, places, inputs, positions=1)
@@ -139,4 +141,4 @@ def _predict(
         return states[:positions][None]
 
     with network.get_output_embeddings().register_forward_pre_hook(select):
-        return network(**inputs, use_cache=False), states
+        return network(**inputs), states

@@ -16,6 +16,7 @@ from murmura.swarm.huggingface.causal_lm import (
     count_parameters,
 )
 from murmura.swarm.huggingface.cutting import build_cut
+from murmura.swarm.huggingface.mixture import Balance, expert_weights
 from murmura.swarm.huggingface.targets import add_stage_adapters
 from murmura.swarm.model_files.folder import has_weights
 from murmura.swarm.models.cut import Cut
@@ -39,4 +40,6 @@ def build(spec: HuggingFaceSpec, cut: Cut, seed: int) -> CausalLm:
         if spec.lora is not None:
             add_stage_adapters(module.network, spec.lora, cut)
     module.activations = Activations.of(spec, cut)
+    if expert_weights(module):  # a stage may have only dense layers
+        module.balance = Balance.of(spec)
     return module

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
@@ -15,6 +16,7 @@ from murmura.swarm.huggingface.adapters import add_adapters, linear_layers
 from murmura.swarm.huggingface.causal_lm import CausalLm, outline
 from murmura.swarm.huggingface.cutting import cut_network
 from murmura.swarm.huggingface.hub import name_of
+from murmura.swarm.huggingface.mixture import mixture_of
 from murmura.swarm.huggingface.network import bare, count_parameters
 from murmura.swarm.model_files.config import check_spec, counts_of, open_config
 from murmura.swarm.model_files.folder import check_files, files_in, has_weights
@@ -104,4 +106,10 @@ def check_config(spec: HuggingFaceSpec, folder: Path) -> None:
             f"the run says that its model has {spec.parameters:,} parameters; its config gives {found:,} with the"
             " transformers that is installed here"
         )
+    if spec.mixture is not None and replace(spec.mixture, balance=0.0) != mixture_of(network):
+        raise DataError(
+            "[model.mixture] differs from the model's config: `murmura new` writes the right table"
+        )
+    if spec.has_balance and not hasattr(config, "output_router_logits"):
+        raise DataError(f"model.mixture.balance: a {config.model_type!r} model has no such loss")
     check_sequence(network, spec.context)

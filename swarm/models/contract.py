@@ -20,6 +20,8 @@ class StageModule(nn.Module):
 
     activation_budget: int | None = None
     """Set by the host. A model that can recompute activations should keep at most this many bytes."""
+    sequence_weight: float = 1.0
+    """Set by the host: a sequence's weight in the loss, for a stage that adds a term of its own."""
 
     def loss(self, x: Tensor, targets: Tensor) -> Tensor:
         """Return each sequence's mean cross entropy in nats per token, (B,). The last stage only."""

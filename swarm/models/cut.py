@@ -93,7 +93,7 @@ def cost_of(model: LayeredModelSpec, cut: Cut) -> float:
     sizes = model.transformer
     if sizes is None or not cut.is_last:
         return len(cut.layers)
-    return len(cut.layers) + sizes.vocabulary * sizes.width / sizes.layer_parameters
+    return len(cut.layers) + sizes.vocabulary * sizes.width / sizes.active_layer_parameters
 
 
 def cut_for(model: LayeredModelSpec, *, stages: int, stage: int, layers: Sequence[int] = ()) -> Cut:

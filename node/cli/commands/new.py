@@ -16,7 +16,7 @@ from murmura.node.cli.options import (
     Speeds,
     dataset_options,
 )
-from murmura.node.create.choices import Choices
+from murmura.node.create.choices import DEFAULT_TOKENIZER, Choices
 from murmura.node.create.conflicts import ConflictError
 from murmura.node.create.hub import say_on_stderr
 from murmura.protocols.run.traits import Feature, modes_with
@@ -107,12 +107,25 @@ from murmura.protocols.run.traits import Feature, modes_with
     "--size",
     type=LargeCount(),
     metavar="N",
-    help="Pretrain a new Llama-style model with this many parameters, e.g. 150M. Requires --tokenizer.",
+    help="Pretrain a new Llama-style model with this many parameters, e.g. 150M.",
+)
+@click.option(
+    "--moe",
+    type=click.IntRange(4, 256),
+    metavar="N",
+    help="Make the model of --size a mixture (qwen3_moe) with N experts per layer, e.g. 16."
+    " The size includes all experts.",
 )
 @click.option(
     "--tokenizer",
     metavar="NAME",
-    help="Tokenizer for --size: a save_pretrained directory or a Hugging Face Hub model.",
+    help="Tokenizer for --size: a save_pretrained directory or a Hugging Face Hub model."
+    f" [default: {DEFAULT_TOKENIZER}]",
+)
+@click.option(
+    "--mode",
+    type=click.Choice(sorted(modes_with(Feature.NEW, Feature.SHARED_MODEL))),
+    help="How the nodes work together; see `murmura help modes`. [default: collective, or pipeline with --stages]",
 )
 @click.option(
     "--stages",
@@ -177,11 +190,6 @@ from murmura.protocols.run.traits import Feature, modes_with
     is_flag=True,
     help="Each member trains a LoRA expert on its own data, at any time, and a router picks one per"
     " prompt. Better than --own-data if subjects differ; see `murmura help experts`. Requires --model.",
-)
-@click.option(
-    "--mode",
-    type=click.Choice(sorted(modes_with(Feature.NEW, Feature.OWN_DATA, Feature.SHARED_MODEL))),
-    help="How members average their models. Requires --own-data. [default: collective]",
 )
 @click.option(
     "--fedprox",

@@ -9,7 +9,13 @@ from torch import Tensor
 
 from murmura.swarm.export.gguf.errors import unsupported
 
-_NAMES: Final = {"llama": "llama", "mistral": "llama", "qwen2": "qwen2", "qwen3": "qwen3"}
+_NAMES: Final = {
+    "llama": "llama",
+    "mistral": "llama",
+    "qwen2": "qwen2",
+    "qwen3": "qwen3",
+    "qwen3_moe": "qwen3moe",
+}
 _YARN_KEYS: Final = {
     "type",
     "rope_type",
@@ -46,8 +52,10 @@ class Architecture:
             raise unsupported(f"YaRN with {min(custom)}")
         if self.name == "qwen2" and self._head != usual:
             raise unsupported("Qwen2 with a custom head size")
-        if self.name == "qwen3" and config.attention_bias:
+        if self.name.startswith("qwen3") and config.attention_bias:
             raise unsupported("Qwen3 with attention biases")
+        if self.name == "qwen3moe":
+            _check_mixture(config)
         self._names = gguf.TensorNameMap(
             gguf.MODEL_ARCH[self.name.upper()], config.num_hidden_layers
         )
@@ -71,6 +79,10 @@ class Architecture:
         writer.add_layer_norm_rms_eps(config.rms_norm_eps)
         writer.add_rope_dimension_count(self._head)
         writer.add_rope_freq_base(self._rope["rope_theta"])
+        if self.name == "qwen3moe":
+            writer.add_expert_count(config.num_experts)
+            writer.add_expert_used_count(config.num_experts_per_tok)
+            writer.add_expert_feed_forward_length(config.moe_intermediate_size)
         if self._scaling in ("linear", "yarn"):
             writer.add_rope_scaling_type(gguf.RopeScalingType(self._scaling))
             writer.add_rope_scaling_factor(self._rope["factor"])
@@ -87,6 +99,15 @@ class Architecture:
         plain = self._rope["rope_theta"] ** -(torch.arange(0, self._head, 2) / self._head)
         return {"rope_freqs.weight": plain / scaled}
 
+    def tensors(self, name: str, tensor: Tensor) -> dict[str, Tensor]:
+        """Return what llama.cpp stores for one of the model's tensors. Raises DataError."""
+        if name.endswith(".experts.gate_up_proj"):
+            names = (name.replace("gate_up_proj", f"{half}_proj.weight") for half in ("gate", "up"))
+            return dict(zip(map(self.tensor_name, names), tensor.chunk(2, dim=1), strict=True))
+        if name.endswith(".experts.down_proj"):
+            name += ".weight"
+        return {self.tensor_name(name): self.arranged(name, tensor)}
+
     def tensor_name(self, name: str) -> str:
         """Raises DataError."""
         if (found := self._names.get_name(name, try_suffixes=(".weight", ".bias"))) is None:
@@ -98,3 +119,10 @@ class Architecture:
         if self.name != "llama" or name.split(".")[-2] not in ("q_proj", "k_proj"):
             return tensor
         return torch.unflatten(tensor, 0, (-1, 2, self._head // 2)).transpose(1, 2).flatten(0, 2)
+
+
+def _check_mixture(config: Any) -> None:
+    if not config.norm_topk_prob:
+        raise unsupported("a mixture whose routing weights are not normalized")
+    if config.mlp_only_layers or config.decoder_sparse_step != 1 or not config.num_experts:
+        raise unsupported("a mixture with dense layers")

@@ -123,25 +123,28 @@ def _write(
 ) -> None:
     import gguf
 
-    def dtype_of(tensor: Tensor) -> str:
-        return dtype if tensor.dim() > 1 else "float32"  # llama.cpp's norms and biases need it
+    def dtype_of(name: str, tensor: Tensor) -> str:
+        """llama.cpp expects norms, biases and routers in full precision."""
+        return dtype if tensor.dim() > 1 and ".ffn_gate_inp." not in name else "float32"
 
-    def append(tensor: Tensor) -> None:
-        stored = converted(tensor, dtype_of(tensor)).cpu().contiguous()
-        writer.write_tensor_data(stored.view(torch.uint8).numpy())
+    def append(tensors: Mapping[str, Tensor]) -> None:
+        for name, tensor in tensors.items():
+            stored = converted(tensor, dtype_of(name, tensor)).cpu().contiguous()
+            writer.write_tensor_data(stored.view(torch.uint8).numpy())
 
     extra = architecture.extra_tensors()
-    forms = extra | {architecture.tensor_name(name): form for name, form in trained.forms.items()}
+    forms = dict(extra)
+    for name, form in trained.forms.items():
+        forms |= architecture.tensors(name, form)
     for name, form in forms.items():
-        size = form.numel() * getattr(torch, dtype_of(form)).itemsize
-        kind = gguf.GGMLQuantizationType[_TENSOR_TYPES[dtype_of(form)]]
+        size = form.numel() * getattr(torch, dtype_of(name, form)).itemsize
+        kind = gguf.GGMLQuantizationType[_TENSOR_TYPES[dtype_of(name, form)]]
         writer.add_tensor_info(name, tuple(form.shape), None, size, raw_dtype=kind)
     writer.add_file_type(gguf.LlamaFileType[_FILE_TYPES[dtype]])
     writer.add_quantization_version(gguf.GGML_QUANT_VERSION)
     writer.write_header_to_file(path)
     writer.write_kv_data_to_file()
     writer.write_ti_data_to_file()
-    for tensor in extra.values():
-        append(tensor)
+    append(extra)
     for name in trained.forms:
-        append(architecture.arranged(name, trained[name]))
+        append(architecture.tensors(name, trained[name]))

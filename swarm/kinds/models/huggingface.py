@@ -52,7 +52,8 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
         from murmura.swarm.huggingface.targets import check_stage_targets
 
         if data.is_ordered:
-            check_loss_in_pipeline(open_config(self._folder))
+            if not self.spec.has_balance:
+                check_loss_in_pipeline(open_config(self._folder))
             check_stage_targets(self.spec, stages, layers)
 
     def as_stored(self) -> HuggingFaceSpec:

@@ -87,6 +87,7 @@ class HostedStage(HostedModule):
         """Sequences computed at once, after a microbatch has run out of memory."""
         self.is_last = stage == pipeline.stages - 1
         module = build_stage(pipeline.model, pipeline.stages, stage, run.seed, pipeline.layers)
+        module.sequence_weight = 1 / pipeline.sequences
         super().__init__(module, pipeline.optimizer, device=device, apart=device != "cpu")
 
     def retrying(self, call: Callable[[], Result]) -> Result:

@@ -32,7 +32,8 @@ def test_there_is_a_table_for_each_mode_that_declares_one():
     [
         ("--experts", "--experts requires --model"),
         ("--model ./m --experts --mode gossip", "excludes --mode"),
-        ("--mode gossip", "--mode requires --own-data"),
+        ("--mode pipeline", "--mode pipeline requires --stages"),
+        ("--moe 8", "--moe requires --size"),
         ("--fedprox 0", "--fedprox requires --own-data"),
         ("--lora 4", "--lora require --model"),
         ("--memory 8GB,8GB", "--memory and --optimizer-bits require --model"),

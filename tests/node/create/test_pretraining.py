@@ -60,7 +60,7 @@ def test_the_batch_grows_and_the_rates_follow_the_width():
 @pytest.mark.parametrize(
     ("flags", "problem"),
     [
-        ("--size 1M", "require each other"),
+        ("--tokenizer t", "requires --size"),
         ("--size 1M --tokenizer t --model m", "excludes --model"),
         ("--shards", "requires --size or --model"),
         ("--shards --model m --own-data", "excludes --own-data"),

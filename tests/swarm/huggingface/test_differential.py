@@ -4,7 +4,7 @@ import pytest
 import torch
 from torch.nn.utils.rnn import pad_sequence
 
-from murmura.node.errors import ConfigError
+from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.huggingface.causal_lm import CausalLm
 from murmura.swarm.huggingface.loss import example_losses
@@ -119,8 +119,9 @@ def test_training_and_generation_equal_the_library(tmp_path, family):
     )
 
     if family == "mixtral":
-        with pytest.raises(ConfigError, match="router term"):
-            new(data, base, stages=3)
+        assert new(data, base, stages=3).model.mixture.balance == 0.02
+        with pytest.raises(DataError, match="router term"):
+            load_dataset(new(data, base, stages=3, edit={"balance": 0.0}))
         base = write_family(family, tmp_path / "plain", output_router_logits=False)
         library = transformers.AutoModelForCausalLM.from_pretrained(base)
     library.lm_head.weight = torch.nn.Parameter(library.lm_head.weight.detach().clone())

@@ -1,8 +1,12 @@
 """One tuned model, exported as GGUF and as safetensors."""
 
+import torch
+
 from murmura.swarm.export.writing import describe, save_model
 from tests.swarm.data.corpus.runs import faq, new, write_rows
 from tests.swarm.export.test_exports import perturbed
+from tests.swarm.huggingface.families import write_family
+from tests.swarm.huggingface.folders import transformers
 
 
 def tuned(base, *, stages=0, **options):
@@ -16,6 +20,19 @@ def export_both(base, *, dtype="", **options):
     save_model(file, run, parameters, describe(run, 1), dtype=dtype)
     save_model(folder, run, parameters, describe(run, 1), dtype=dtype, merge=bool(run.model.lora))
     return file, folder
+
+
+def write_mixture(folder, **config):
+    """Write a Qwen3-MoE whose experts are strong enough to decide its output."""
+    base = write_family("smollm2", folder)
+    dense = transformers.AutoConfig.from_pretrained(base).to_diff_dict()
+    del dense["model_type"]
+    experts = {"num_experts": 4, "num_experts_per_tok": 2, "moe_intermediate_size": 32}
+    keys = dense | experts | {"norm_topk_prob": True, "initializer_range": 0.2} | config
+    with torch.random.fork_rng():
+        torch.manual_seed(0)
+        transformers.Qwen3MoeForCausalLM(transformers.Qwen3MoeConfig(**keys)).save_pretrained(base)
+    return base
 
 
 def with_splitting(base, name, ignore_merges=True):

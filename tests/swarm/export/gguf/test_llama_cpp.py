@@ -13,7 +13,7 @@ import torch
 
 from benchmarks.llama_cpp import perplexity_ratio
 from tests.patience import PATIENCE_S
-from tests.swarm.export.gguf.exports import export_both, with_splitting
+from tests.swarm.export.gguf.exports import export_both, with_splitting, write_mixture
 from tests.swarm.export.test_exports import load
 from tests.swarm.export.test_saving import update_json
 from tests.swarm.huggingface.families import TEMPLATES, write_family
@@ -122,6 +122,13 @@ def test_tokens_greedy_output_and_perplexity_agree(tmp_path, family, config, opt
     if family in OTHER_TEMPLATES:
         update_json(base / "tokenizer_config.json", {"chat_template": OTHER_TEMPLATES[family]})
     file, folder = export_both(base, **options)
+    assert_agreement(file, folder)
+    assert perplexity_ratio(file, folder, LETTER * 60) == pytest.approx(1, abs=5e-4)
+
+
+@pytest.mark.parametrize("options", [{}, {"stages": 2}, {"rank": 2}])
+def test_a_mixture_of_experts_agrees(tmp_path, options):
+    file, folder = export_both(write_mixture(tmp_path / "base"), **options)
     assert_agreement(file, folder)
     assert perplexity_ratio(file, folder, LETTER * 60) == pytest.approx(1, abs=5e-4)
 

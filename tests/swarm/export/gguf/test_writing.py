@@ -9,7 +9,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.gguf.writing import check_gguf, save_gguf
 from murmura.swarm.export.huggingface.trained import TrainedModel
 from tests.swarm.data.corpus.runs import new
-from tests.swarm.export.gguf.exports import export_both, tuned, with_splitting
+from tests.swarm.export.gguf.exports import export_both, tuned, with_splitting, write_mixture
 from tests.swarm.export.test_exports import TOKENS, load
 from tests.swarm.export.test_saving import update_json
 from tests.swarm.huggingface.families import TEMPLATES, write_family
@@ -23,6 +23,22 @@ def test_transformers_reads_back_the_trained_model(tmp_path, options):
     file, folder = export_both(write_family("smollm2", tmp_path / "base"), **options)
     found = load(tmp_path, gguf_file=file.name)(TOKENS).logits
     torch.testing.assert_close(found, load(folder)(TOKENS).logits)
+
+
+def test_experts_are_stored_as_llama_cpp_reads_them(tmp_path):
+    file, folder = export_both(write_mixture(tmp_path / "base"), dtype="float16")
+    stored = {t.name: torch.tensor(t.data) for t in gguf.GGUFReader(file).tensors}
+    experts = load(folder, dtype=torch.float16).model.layers[0].mlp.experts
+    gate, up, down = (stored[f"blk.0.ffn_{part}_exps.weight"] for part in ("gate", "up", "down"))
+    assert torch.equal(torch.cat([gate, up], dim=1), experts.gate_up_proj)
+    assert torch.equal(down, experts.down_proj)
+    assert stored["blk.0.ffn_gate_inp.weight"].dtype == torch.float32
+
+
+@pytest.mark.parametrize("config", [{"norm_topk_prob": False}, {"mlp_only_layers": [0]}], ids=str)
+def test_a_mixture_that_llama_cpp_would_compute_differently_is_refused(tmp_path, config):
+    with pytest.raises(DataError, match="not a mixture"):
+        check_gguf(tmp_path / "model.gguf", tuned(write_mixture(tmp_path / "base", **config))[0])
 
 
 def test_the_file_has_the_template_the_stop_tokens_and_the_dtype(tmp_path):
