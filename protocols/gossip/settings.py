@@ -17,6 +17,7 @@ from murmura.protocols.schema import Fraction, Range, SchemaError
 class GossipSpec:
     """Asynchronous gossip averaging with variance correction (arXiv:2404.04616)."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("recipe", "one_model", "lead_max", "same_start")
     TRAITS: ClassVar[ModeTraits] = ModeTraits(
         lacks={
             Feature.UPLOAD: "it has no outer method",
@@ -75,6 +76,18 @@ class GossipSpec:
     """Minimum interval between batches, which evens out fast and slow machines."""
     neighbours_to_start: Annotated[int, Range(0, 64)] = 0
     """Neighbours required before training starts."""
+    recipe: Literal["", "pretraining", "fine-tuning"] = ""
+    """Members divide the run's steps, batch and data, with rates that suit this kind of training.
+    Without a recipe, each peer takes all steps.
+    """
+    one_model: bool = False
+    """At the end, members agree on one model, which those that return or join later receive too."""
+    lead_max: Annotated[int, Range(0, 1 << 30)] = 0
+    """Without a recipe, a peer slows down while it is more than this many steps ahead of others.
+    0 disables this.
+    """
+    same_start: bool = False
+    """All peers start from the same weights, as they always do with members' own data."""
 
     @property
     def parts(self) -> int:

@@ -54,7 +54,8 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
     @property
     def _seed(self) -> int:
         run = self._run
-        return run.seed if run.has_own_data else peer_seed(run.seed, self._context.me)
+        is_shared = run.has_own_data or self._spec.same_start
+        return run.seed if is_shared else peer_seed(run.seed, self._context.me)
 
     async def _open_model(self, learner: Learner, resources: Resources) -> Models:
         resumed = await self._resume(learner, resources)

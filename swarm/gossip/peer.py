@@ -144,7 +144,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             averages=averages,
             halts=models.learner.halts,
             has_data=has_data,
-            waits=run.has_own_data,
+            waits=True,
             has_begun=context.has_begun,
         )
         self.divergence = self.core.divergence
