@@ -24,6 +24,8 @@ _TEXT: Final = Path(__file__).parents[1] / "docs" / "modes.md"
 _CONTEXT: Final = 256
 _CHUNKS: Final = 4
 _ATTEMPTS: Final = 5
+_EXACT_CACHE: Final = ("-ctk", "f32", "-ctv", "f32", "-fa", "off")
+"""The rounding of a 16-bit KV cache can change a mixture's choice of experts."""
 
 
 def gguf_perplexity_ratio(model_folder: Path) -> float | None:
@@ -49,7 +51,7 @@ def gguf_perplexity_ratio(model_folder: Path) -> float | None:
 def perplexity_ratio(file: Path, folder: Path, text: str) -> float:
     """Divide llama.cpp's perplexity by that of `transformers`. Each tokenizes the text itself."""
     options = f"-c {_CONTEXT} -b {_CONTEXT} --chunks {_CHUNKS + 1} -t 1 --no-escape".split()
-    command = [_PROGRAM, "-m", str(file), "-p", text, *options]
+    command = [_PROGRAM, "-m", str(file), "-p", text, *options, *_EXACT_CACHE]
     # The program can exit before its last output is flushed, so read the last but one running mean.
     for _ in range(_ATTEMPTS):
         result = subprocess.run(command, capture_output=True, timeout=900)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import itertools
 import json
-import os
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from benchmarks.loopback import create_run
 from murmura.node.control.local import MURMURA
 
 STAGES: Final = 3
@@ -83,17 +83,9 @@ def write_inputs(folder: Path, *, width: int = WIDTH, layers: int = LAYERS) -> N
 
 def write_run(folder: Path, name: str, *flags: str) -> Path:
     """Write the file of `murmura new` for a run of 10 million tokens. Later flags take precedence."""
-    command = [*MURMURA, "new", str(folder / "text.txt"), "--model", str(folder / "model")]
-    command += ["--stages", str(STAGES), "--lora", str(_RANK), "--context", str(CONTEXT)]
-    command += ["--upload", f"{UPLOAD_MBIT_S}Mbit", "--tokens", "10M", *flags]
-    path = folder / f"{name}.toml"
-    environ = {**os.environ, "MURMURA_STATE_DIR": str(state_dir(path, 0))}  # gets the owner's key
-    path.write_bytes(subprocess.check_output(command, env=environ))
-    return path
-
-
-def state_dir(run_file: Path, member: int) -> Path:
-    return run_file.with_name(f"{run_file.stem}-{member}")
+    options = ["--model", str(folder / "model"), "--stages", str(STAGES), "--lora", str(_RANK)]
+    options += ["--context", str(CONTEXT), "--upload", f"{UPLOAD_MBIT_S}Mbit", "--tokens", "10M"]
+    return create_run(folder / f"{name}.toml", folder / "text.txt", *options, *flags)
 
 
 def planned_samples_per_second(run_file: Path, tflops: float) -> float:

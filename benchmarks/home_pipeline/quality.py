@@ -12,10 +12,10 @@ from transformers import AutoTokenizer
 from benchmarks.finetune.data import copy_rows
 from benchmarks.finetune.scoring import answer_loss
 from benchmarks.home_pipeline.model import STAGES
-from benchmarks.home_pipeline.team import USUAL, wait
+from benchmarks.home_pipeline.team import wait
+from benchmarks.loopback import Members
 from benchmarks.real_models.models import model_folder
 from benchmarks.real_models.nodes import write_run
-from murmura.node.control.local import LocalNode
 
 _TRAIN_ROWS: Final = 256
 _TEST_ROWS: Final = 100
@@ -59,11 +59,8 @@ def _tune(folder: Path, base: Path, activations: str) -> Path:
     run_file = folder / f"{activations}.toml"
     write_run(run_file, str(folder / "data"), base, values, rank=_RANK, passes=1, stages=STAGES)
     with ExitStack() as stack:
-        role: tuple[str, ...] = ("--run", str(run_file), "--private")
-        for number in range(STAGES):
-            node = stack.enter_context(LocalNode(folder / f"{activations}-{number}", *role, *USUAL))
-            node.wait_ready()
-            role = ("--join", node.ask("invite")["invite"], "--model", str(base))
+        members = Members(stack, run_file, "--model", str(base))
+        *_, node = (members.start() for _ in range(STAGES))
         wait(node, lambda status: status["step"] == status["steps"], _TIMEOUT_S)
         node.ask("export", timeout_s=_TIMEOUT_S, path=str(folder / activations))
     return folder / activations

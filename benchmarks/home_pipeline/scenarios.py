@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.home_pipeline import model
 from benchmarks.home_pipeline.model import CONTEXT, LAYERS, STAGES, UPLOAD_MBIT_S
-from benchmarks.home_pipeline.team import USUAL, Reading, open_team, wait
-from murmura.node.control.local import MURMURA, LocalNode
+from benchmarks.home_pipeline.team import Reading, open_team, wait
+from benchmarks.loopback import Members, run_command
+from murmura.node.control.local import LocalNode
 from murmura.node.run.file import read_run_file
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, read_journal
@@ -77,7 +77,7 @@ def unequal_machines(folder: Path, steps: int) -> dict[str, Any]:
     with open_team(run_file, _UNEQUAL) as team:
         owner = team.nodes[0]
         wait(owner, lambda status: status.get("recut"))
-        _murmura(owner, "amend", "--recut")
+        run_command(owner, "amend", "--recut")
         wait(owner, lambda status: status.get("synced") and _layers(status) != pipeline.layers)
         first, *_, last = (team.next_step() for _ in range(steps + 1))
     step_s = (last.at_s - first.at_s) / (last.step - first.step)
@@ -97,29 +97,14 @@ def founder_leaves(folder: Path) -> dict[str, int]:
     model.write_inputs(folder, width=64, layers=STAGES)
     run_file = model.write_run(folder, "leave", "--lora", "4", "--context", "64")
     with ExitStack() as stack:
-
-        def start(number: int, *role: str) -> LocalNode:
-            node = stack.enter_context(LocalNode(model.state_dir(run_file, number), *role, *USUAL))
-            node.wait_ready()
-            return node
-
-        def join(number: int, member: LocalNode) -> LocalNode:
-            invite = member.ask("invite")["invite"]
-            return start(number, "--join", invite, "--model", str(folder / "model"))
-
-        founder = start(0, "--run", str(run_file), "--private")
-        witness, _ = join(1, founder), join(2, founder)
+        members = Members(stack, run_file, "--model", str(folder / "model"))
+        founder, witness, _ = (members.start() for _ in range(STAGES))
         wait(witness, lambda status: status["step"] >= 5)
-        _murmura(founder, "leave")
+        run_command(founder, "leave")
         left_at = wait(witness, bool)["step"]
-        join(3, witness)
+        members.start()
         wait(witness, lambda status: status["step"] > left_at + 3)
     return {"steps_lost_on_stop": _repeated_steps(witness)}
-
-
-def _murmura(node: LocalNode, *words: str) -> None:
-    command = [*MURMURA, *words, "--state-dir", str(node.log.parent)]
-    subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, check=True)
 
 
 def _repeated_steps(node: LocalNode) -> int:

@@ -16,12 +16,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.home_pipeline.model import STAGES, UPLOAD_MBIT_S, state_dir
+from benchmarks.home_pipeline.model import STAGES, UPLOAD_MBIT_S
+from benchmarks.loopback import USUAL, state_dir
 from murmura.node.control.local import LocalNode
 from murmura.node.errors import NodeError
 from tests.processes.homes import PORT, ROUTERS, Homes, open_homes
 
-USUAL: Final = ("--threads", "1", "--nice", "0", "--notices", "off")
 _HOMES: Final = tuple(ROUTERS)[:STAGES]
 _ROUND_TRIP_MS: Final = 50
 _QUEUE: Final = "burst 32k latency 100ms"

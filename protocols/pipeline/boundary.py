@@ -22,12 +22,3 @@ def encoded_specs(
         return TensorSpec("int8", (elements,)), TensorSpec("float32", (-(-elements // BLOCK),))
     codes = TensorSpec("uint8", (sequences, tokens, -(-width // BLOCK) * BLOCK // 2))
     return codes, TensorSpec("bfloat16", (sequences, 3 * width + 2 * tokens))
-
-
-def boundary_bytes(
-    kind: Activations, sequences: int, tokens: int, width: int, value_bytes: int = 4
-) -> int:
-    """Return the size of one tensor on the wire. `value_bytes` is that of the model's dtype."""
-    if kind == "exact":
-        return sequences * tokens * width * value_bytes
-    return sum(spec.byte_count for spec in encoded_specs(kind, sequences, tokens, width))

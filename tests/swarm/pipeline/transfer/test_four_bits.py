@@ -7,7 +7,7 @@ import random
 import pytest
 import torch
 
-from murmura.protocols.pipeline.boundary import boundary_bytes, encoded_specs
+from murmura.protocols.pipeline.boundary import encoded_specs
 from murmura.swarm.pipeline.transfer.four_bits import ERROR, decode, encode
 from murmura.swarm.tensors.wire import spec_of
 
@@ -68,4 +68,4 @@ def test_the_wire_format_is_fixed():
     assert decode(codes, statistics, 3).flatten().tolist() == pytest.approx(
         [1.0, 2.0, 3.0, -1.0319, 2.9681, 0.8835], abs=1e-3
     )
-    assert boundary_bytes("int4", 1, 512, 5120) == 512 * 2624
+    assert sum(spec.byte_count for spec in encoded_specs("int4", 1, 512, 5120)) == 512 * 2624
