@@ -100,7 +100,7 @@ def _status_lines(report: dict[str, Any], *, everything: bool) -> Iterator[str]:
     for name, service in report["services"].items():
         if everything:
             yield from _service(name, service)
-        else:
+        elif not (report["healthy"] and report["network"]["peers"]):
             yield from _dialled_in_vain(service)
     if everything:
         yield f"node       {node['peer_id']}"

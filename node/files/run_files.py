@@ -323,7 +323,8 @@ class RunFiles:
     def _progress(self, what: str, done: int, total: int) -> None:
         self.problem = ""  # it is being served now
         self._advanced_s = trio.current_time()
-        self._told(f"downloading the run's {what}: {done / 1e6:,.1f} of {total / 1e6:,.1f} MB")
+        doing = "downloading" if done < total else "verifying"
+        self._told(f"{doing} the run's {what}: {done / 1e6:,.1f} of {total / 1e6:,.1f} MB")
 
     def _advice(self, what: str) -> str:
         if what == "model" and self._hub is not None and self._hub.problem:

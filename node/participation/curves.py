@@ -27,6 +27,7 @@ class Curves:
         self.seconds_left: float | None = None
         """None if it cannot be estimated."""
         self._seen: deque[tuple[float, int]] = deque()
+        self._first_step: int | None = None
         self._point_s = -POINT_EVERY_S
         self._point: Point | None = None
         self.earlier_s = 0.0
@@ -84,8 +85,10 @@ class Curves:
         seen = self._seen
         if step is None or progress.steps is None:
             return None
-        if seen and step < seen[-1][1]:
-            seen.clear()  # it went back to a checkpoint
+        if not seen or step < seen[-1][1]:  # it has started, or gone back to a checkpoint
+            self._first_step = step
+        if seen and self._first_step in (step, seen[-1][1]):
+            seen.clear()  # the wait for a first step includes downloads and other members
         while len(seen) > 1 and at_s - seen[1][0] >= WINDOW_S:
             seen.popleft()
         if not seen or at_s - seen[-1][0] >= _SEEN_EVERY_S:

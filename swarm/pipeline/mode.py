@@ -54,6 +54,7 @@ from murmura.swarm.pipeline.info import MODE
 from murmura.swarm.pipeline.leaving import handover_problem, leave
 from murmura.swarm.pipeline.monitoring import Monitor
 from murmura.swarm.pipeline.peer import PipelinePeer
+from murmura.swarm.pipeline.peer_status import hosting_status, membership_status
 from murmura.swarm.pipeline.planning.measure import rating
 from murmura.swarm.pipeline.planning.recut import capacity_of
 from murmura.swarm.pipeline.planning.sizing import checkpoint_bytes, placement_of, wanted_stage
@@ -408,47 +409,11 @@ class PipelineMode:
         peer = self._peer
         if peer is None or self._resources is None:
             return status
-        ledger = peer.ledger
-        leader = ledger.lead
-        status |= {
-            "stage": ledger.member.stage if ledger.member is not None else None,
-            "member": ledger.member is not None,
-            "synced": ledger.synced,
-            "index": ledger.record.index if ledger.record is not None else None,
-            "lead": str(ledger.leader_peer) if ledger.leader_peer is not None else None,
-            "leading": leader is not None,
-            "asked_to_stay": ledger.leaving and ledger.asked_to_stay,
-            "members_by_stage": [len(ledger.view.replicas(s)) for s in range(self._spec.stages)],
-            "members": [
-                {"peer_id": str(member.peer), "stage": member.stage}
-                for member in ledger.view.members
-            ],
-            "training": not (peer.trainer.paused or peer.trainer.halted),
-            "microbatches_in_flight": sum(
-                1 for route in peer.trainer.routes.values() if not route.finished
-            ),
-            "tensors_held_bytes": peer.shell.bytes_held + peer.direct_transfer.used_bytes,
-            "expulsions": peer.expulsions,
-            "members_found_false": peer.found_false,
-            "state_fetched_bytes": peer.state.fetched_bytes,
-            "state_fetch_seconds": peer.state.fetch_seconds,
-        }
-        status |= copies_status(self._copying, ledger, self._holders, self._context.unix_s())
+        status |= membership_status(peer)
+        status |= copies_status(self._copying, peer.ledger, self._holders, self._context.unix_s())
         if self._monitor is not None:
             status |= self._monitor.status(status["copies"])
-        if peer.host is not None:
-            counters = peer.counters
-            status |= {
-                "calls_served": counters.served,
-                "calls_refused": counters.refused,
-                "microbatches_counted": counters.counted,
-                "counting_step": ledger.tally.step,
-                "microbatches_counted_in_step": ledger.tally.counted.bit_count(),
-                "microbatches_per_second_alone": round(peer.host.microbatches_per_second, 3),
-                "queue": self._resources.compute.waiting,
-                "compute_busy_seconds": round(self._resources.compute.stats.busy_s, 3),
-            }
-        return status
+        return status | hosting_status(peer, self._resources.compute)
 
     def parts(self) -> Sequence[Part]:
         parts = self._peer.state.parts() if self._peer is not None else ()
@@ -500,6 +465,8 @@ class PipelineMode:
         if ledger.member is not None and (
             holder := self._holders.awaited(ledger.view, ledger.silent(trio.current_time()))
         ):
+            if self._lost_stages:
+                holder = f"a replacement, or {holder}"
             why = f"{why}; {holder}" if why else holder
         if why is None and ledger.member is not None and not ledger.synced:
             why = f"the state of stage {ledger.member.stage}, from a member that has it"

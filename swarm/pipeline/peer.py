@@ -754,7 +754,8 @@ class PipelinePeer:
         self.feed(StageGivenUp(trio.current_time()))
 
     def _expelled(self, effect: Expelled) -> None:
-        log.warning("no longer a member: reason=%s", effect.reason)
+        level = logging.INFO if effect.let_go else logging.WARNING
+        log.log(level, "no longer a member: reason=%s", effect.reason)
         self._committing.forget()
         holds = self.state.expelled()
         if self.draining and (effect.let_go or holds is None):

@@ -31,6 +31,8 @@ log = logging.getLogger(__name__)
 _RETRY_S: Final = 2.0
 _PATIENCE_S: Final = 20.0
 """The members that have the files are restarting too."""
+_PARAMETERS_PATIENCE_S: Final = 120.0
+"""At first only the owner's node has them, and it may take this long to restart."""
 _DONORS_MAX: Final = 16
 
 
@@ -96,7 +98,8 @@ class PhaseFiles:
         if sha256 := phase.weights:
             path = parameters_file(self._store.folder, sha256)
             size = phase.weights_bytes
-            await self._fetch(path, sha256, size, "parameters", "the owner's node has them")
+            advice = "the owner's node has them"
+            await self._fetch(path, sha256, size, "parameters", advice, _PARAMETERS_PATIENCE_S)
 
     async def _get_text(self, data: ExamplesSpec, end: RunEnd) -> None:
         """An amendment names no path. Only the place that the operator gave for this run is read."""
@@ -114,7 +117,7 @@ class PhaseFiles:
             path = self._store.staged_text(data.sha256, own=False)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._give_up_text, end, nursery.cancel_scope)
-                await self._fetch(path, data.sha256, data.bytes_max, "data", advice)
+                await self._fetch(path, data.sha256, data.bytes_max, "data", advice, _PATIENCE_S)
                 nursery.cancel_scope.cancel()
 
     async def _give_up_text(self, end: RunEnd, download: trio.CancelScope) -> None:
@@ -126,7 +129,9 @@ class PhaseFiles:
         self.problem = ""
         download.cancel()
 
-    async def _fetch(self, path: Path, sha256: str, size: int, what: str, advice: str) -> None:
+    async def _fetch(
+        self, path: Path, sha256: str, size: int, what: str, advice: str, patience_s: float
+    ) -> None:
         transfers = self._transfers
         began_s = trio.current_time()
         async with ComputeThread("amendments", nice=transfers.config.nice) as hashing:
@@ -144,7 +149,7 @@ class PhaseFiles:
                         partial(fetcher.fetch, path, sha256, donors, bytes_max=size)
                     )
                 except (FetchError, OSError) as error:
-                    if trio.current_time() > began_s + _PATIENCE_S:
+                    if trio.current_time() > began_s + patience_s:
                         self._report(f"its {what} cannot be fetched ({error}); {advice}")
                     await trio.sleep(_RETRY_S)
         self.problem = ""

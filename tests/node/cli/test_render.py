@@ -24,6 +24,11 @@ def test_the_first_screen_says_how_training_goes_who_is_here_and_what_is_wrong()
     ]
 
 
+def test_a_connected_node_does_not_list_the_members_that_have_gone() -> None:
+    connected = STATUS | {"healthy": True, "network": STATUS["network"] | {"peers": 1}}
+    assert "connection refused" not in "".join(status_lines(connected))
+
+
 def test_a_node_that_trains_says_how_long_how_good_and_with_whom() -> None:
     report = copy.deepcopy(STATUS)
     others = [f"12D3KooW{letter * 44}" for letter in "AB"]

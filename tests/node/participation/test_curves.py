@@ -20,6 +20,13 @@ def test_the_time_left_is_by_the_speed_of_the_last_minutes() -> None:
     assert curves.seconds_left == pytest.approx(10 * (100_000 - 1119), rel=0.03)
 
 
+def test_the_wait_for_the_first_step_does_not_count() -> None:
+    curves = Curves()
+    for second in range(561):
+        curves.take(float(second), Progress(step=max(0, second - 440) // 60, steps=10))
+    assert curves.seconds_left == 8 * 60
+
+
 def test_it_is_not_said_before_it_can_be_and_is_nothing_at_the_end() -> None:
     curves = Curves()
     curves.take(0.0, Progress(step=None, steps=10))

@@ -1,0 +1,51 @@
+"""What `murmura status` reports of a pipeline peer."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.pipeline.peer import PipelinePeer
+
+
+def membership_status(peer: PipelinePeer) -> dict[str, Any]:
+    ledger = peer.ledger
+    return {
+        "stage": ledger.member.stage if ledger.member is not None else None,
+        "member": ledger.member is not None,
+        "synced": ledger.synced,
+        "index": ledger.record.index if ledger.record is not None else None,
+        "lead": str(ledger.leader_peer) if ledger.leader_peer is not None else None,
+        "leading": ledger.lead is not None,
+        "asked_to_stay": ledger.leaving and ledger.asked_to_stay,
+        "members_by_stage": [len(ledger.view.replicas(s)) for s in range(peer.settings.stages)],
+        "members": [
+            {"peer_id": str(member.peer), "stage": member.stage} for member in ledger.view.members
+        ],
+        "training": not (peer.trainer.paused or peer.trainer.halted),
+        "microbatches_in_flight": sum(
+            1 for route in peer.trainer.routes.values() if not route.finished
+        ),
+        "tensors_held_bytes": peer.shell.bytes_held + peer.direct_transfer.used_bytes,
+        "expulsions": peer.expulsions,
+        "members_found_false": peer.found_false,
+        "state_fetched_bytes": peer.state.fetched_bytes,
+        "state_fetch_seconds": peer.state.fetch_seconds,
+    }
+
+
+def hosting_status(peer: PipelinePeer, compute: ComputeThread) -> dict[str, Any]:
+    if peer.host is None:
+        return {}
+    ledger = peer.ledger
+    counters = peer.counters
+    return {
+        "calls_served": counters.served,
+        "calls_refused": counters.refused,
+        "microbatches_counted": counters.counted,
+        "counting_step": ledger.tally.step,
+        "microbatches_counted_in_step": ledger.tally.counted.bit_count(),
+        "microbatches_per_second_alone": round(peer.host.microbatches_per_second, 3),
+        "queue": compute.waiting,
+        "compute_busy_seconds": round(compute.stats.busy_s, 3),
+    }
