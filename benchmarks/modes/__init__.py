@@ -1,0 +1,1 @@
+"""Gossip and mixtures of experts, compared with the collective mode on real daemons."""
