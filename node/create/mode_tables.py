@@ -9,7 +9,7 @@ from typing import Final
 
 from murmura.node.create.choices import Choices
 from murmura.node.create.design import Design, Work
-from murmura.node.create.draft import Commented, Table, two_digits
+from murmura.node.create.draft import Commented, Table
 from murmura.node.create.findings import Findings
 
 _SMALL_MODEL: Final = 500_000
@@ -24,6 +24,7 @@ _ROUNDS: Final = 120
 _LOCAL_STEPS_MIN: Final = 4
 _LOCAL_STEPS_MAX: Final = 30
 """Models drift apart faster on different data, so short runs average often."""
+_PRETRAINING_STEPS_MIN: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,8 +41,12 @@ def _collective(choices: Choices, found: Findings, design: Design) -> Table:
     return rounds | _averaging_keys(design.trained_parameters)
 
 
+def _recipe(*, pretrained: bool) -> str:
+    return "fine-tuning" if pretrained else "pretraining"
+
+
 def _adaptive_rounds(members: int, *, pretrained: bool) -> Table:
-    recipe = "fine-tuning" if pretrained else "pretraining"
+    recipe = _recipe(pretrained=pretrained)
     return {
         "peers_to_start": Commented(members or None, "training waits for them"),
         "recipe": Commented(
@@ -87,16 +92,38 @@ def _averaging_keys(parameters: int) -> Table:
 
 def _gossip(choices: Choices, found: Findings, design: Design) -> Table:
     neighbours = max(0, choices.members - 1)
-    step_s = two_digits(min(3600.0, design.work.seconds / design.work.steps))
+    if choices.own_data:
+        work = _own_steps(choices.members, design.work)
+    else:
+        work = _divided_steps(design.work, pretrained=found.has_weights)
     return {
         "neighbours_to_start": neighbours,
         "degree": max(8, neighbours),
-        "batches": Commented(_local_steps(design.work), "steps between exchanges"),
-        "batch_every_s": Commented(step_s, "keeps members with little data from finishing early"),
-        "own_share": round(1 / max(2, choices.members or _USUAL_MEMBERS), 2),
+        **work,
+        "one_model": Commented(True, "all members end with the same model"),
         "independent_averages": 0,
-        "correct": Commented(False, "all members start from the same weights"),
+        "correct": Commented(not found.has_weights, "variance correction; helps from scratch"),
         "variance_factor": Commented(0, "honest models differ when their data does"),
+    }
+
+
+def _divided_steps(work: Work, *, pretrained: bool) -> Table:
+    batches = _local_steps(work) if pretrained else max(_PRETRAINING_STEPS_MIN, _local_steps(work))
+    return {
+        "recipe": Commented(
+            _recipe(pretrained=pretrained), "members divide the steps and the data"
+        ),
+        "batches": Commented(batches, "steps between exchanges"),
+        "same_start": Commented(True, "all members start from the same weights"),
+    }
+
+
+def _own_steps(members: int, work: Work) -> Table:
+    batches = _local_steps(work)
+    return {
+        "batches": Commented(batches, "steps between exchanges"),
+        "lead_max": Commented(2 * batches, "keeps members with little data from finishing early"),
+        "own_share": round(1 / max(2, members or _USUAL_MEMBERS), 2),
     }
 
 

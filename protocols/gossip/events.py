@@ -122,6 +122,39 @@ class ModelFailed:
     peer: PeerID
 
 
+@dataclass(frozen=True, slots=True)
+class ModelProposed:
+    """Members can fetch our model by this root. The other fields repeat those of ProposeModel."""
+
+    now_s: float
+    sequence: int
+    root: bytes
+    handle: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class FinalFetched:
+    """A member's final model is finite, matches its root, and was compared with ours."""
+
+    now_s: float
+    handle: int
+    is_near: bool
+    """It is about as close to ours as our training between two pushes can move a model."""
+    loss: float
+    own_loss: float
+
+
+@dataclass(frozen=True, slots=True)
+class FinalFailed:
+    now_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class FinalStored:
+    now_s: float
+    confirmed: bool
+
+
 GossipEvent: TypeAlias = (
     Tick
     | Received
@@ -139,15 +172,32 @@ GossipEvent: TypeAlias = (
     | OfferFailed
     | ModelFetched
     | ModelFailed
+    | ModelProposed
+    | FinalFetched
+    | FinalFailed
+    | FinalStored
 )
 
 
 # --- effects: work on our model, one at a time, each answered by its event before the next ---
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Assignment:
+    """A member's share of one step, by positions in the run's order of samples."""
+
+    positions: tuple[int, ...]
+    upcoming: tuple[range, ...]
+    progress: float
+    """The team's place in the learning-rate schedule, in steps."""
+    lr_scale: float
+
+
 @dataclass(frozen=True, slots=True)
 class TrainBatch:
-    """Train one batch of our own data; answer Trained."""
+    """Train one batch, of our own choice unless it is assigned; answer Trained."""
+
+    assignment: Assignment | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,6 +223,8 @@ class AverageModels:
     """(sender, handle), distinct senders."""
     doubtful: tuple[PeerID, ...] = ()
     """Senders that were far behind, and may not have caught up."""
+    weights: tuple[float, ...] = ()
+    """Of each model, relative to ours. Without them, `own_share` applies."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +242,24 @@ class AdoptModel:
     handle: int
     trained: int
     """The batches it was trained on, which is where the learning rate schedule resumes."""
+
+
+@dataclass(frozen=True, slots=True)
+class ProposeModel:
+    """Replace our parameters with those under the handle, if there is one. Then serve them as the final
+    model and as snapshot `sequence`; answer ModelProposed.
+    """
+
+    sequence: int
+    handle: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreFinal:
+    """Checkpoint our model as the run's result, and evaluate it if it is new; answer FinalStored."""
+
+    is_new: bool
+    confirmed: bool
 
 
 # --- effects: everything else, at any time ---
@@ -234,6 +304,14 @@ class FetchModel:
     offer: ModelOffer
 
 
+@dataclass(frozen=True, slots=True)
+class FetchFinal:
+    """Fetch and test a member's final model; answer FinalFetched or FinalFailed."""
+
+    peer: PeerID
+    root: bytes
+
+
 GossipEffect: TypeAlias = (
     Send
     | Blame
@@ -247,6 +325,9 @@ GossipEffect: TypeAlias = (
     | DropModel
     | AskOffer
     | FetchModel
+    | ProposeModel
+    | StoreFinal
+    | FetchFinal
     | LookForContacts
     | Left
 )

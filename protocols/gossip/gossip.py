@@ -10,6 +10,7 @@ Rules:
   - A neighbour that is far behind at first contact catches up before it is averaged in (`catching_up`).
   - Non-finite models are refused on arrival. If ours becomes non-finite, it is rolled back, never pushed.
   - A peer whose training diverges halts (`Divergence`).
+  - With `one_model`, a `Team` counts the steps, assigns the batches and has the last jobs on the model.
 
 | state | work on the model | pushes | arrivals |
 |---|---|---|---|
@@ -49,27 +50,34 @@ from murmura.protocols.gossip.events import (
     Averaged,
     AverageModels,
     DropModel,
+    FinalFailed,
+    FinalFetched,
+    FinalStored,
     GossipEffect,
     GossipEvent,
     ModelArrived,
     ModelFailed,
     ModelFetched,
+    ModelProposed,
     OfferAnswered,
     OfferFailed,
+    ProposeModel,
     PushAnswered,
     PushFailed,
     RollBack,
     RolledBack,
     SnapshotTaken,
+    StoreFinal,
     TakeSnapshot,
     TrainBatch,
 )
 from murmura.protocols.gossip.inbox import Inbox
 from murmura.protocols.gossip.joining import Joiner
-from murmura.protocols.gossip.messages import Leaving, PushAnswer, Verdict
+from murmura.protocols.gossip.messages import Leaving, PushAnswer, Report, Verdict
 from murmura.protocols.gossip.neighbourhood import Neighbourhood
 from murmura.protocols.gossip.pushes import ModelLayout, PeerStatus, Pushes
 from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.gossip.team.team import Team
 from murmura.protocols.gossip.topology import Topology
 from murmura.protocols.ids import PeerID
 
@@ -80,11 +88,13 @@ _LOOK_S: Final = 5.0
 _DRAIN_S: Final = 10.0
 """Time allowed for in-flight pushes to finish when we leave."""
 
-JobDone: TypeAlias = Trained | SnapshotTaken | Averaged | RolledBack
+JobDone: TypeAlias = Trained | SnapshotTaken | Averaged | RolledBack | ModelProposed | FinalStored
 _ANSWER_TO: Final[dict[type[GossipEffect], type[JobDone]]] = {
     TrainBatch: Trained,
     TakeSnapshot: SnapshotTaken,
     AverageModels: Averaged,
+    ProposeModel: ModelProposed,
+    StoreFinal: FinalStored,
 }
 
 
@@ -103,6 +113,8 @@ class Gossip:
       has_data: without data a peer never trains, and looks for a final model until it has one.
       waits: the first batch strictly requires `neighbours_to_start`.
       has_begun: tells whether others have trained, so that we must not start without them.
+      batch: the samples in one of the steps that a team divides.
+      confirmed: the restored model is final, and another member held it too.
     """
 
     def __init__(
@@ -123,6 +135,8 @@ class Gossip:
         has_data: bool = True,
         waits: bool = False,
         has_begun: Callable[[], bool] = lambda: False,
+        batch: int = 1,
+        confirmed: bool = False,
     ) -> None:
         self._own = own
         self._spec = spec
@@ -153,6 +167,8 @@ class Gossip:
         self._averages = averages
         self._since_snapshot = int(self.finished)  # a resumed final model is offered, too
         self._since_average = [0] * self._parts
+        self._closed: set[int] = set()
+        """Parts that have had their average after the last batch."""
         self._awaited: type[JobDone] | None = None
         """The event that ends the job in progress."""
         self._rollbacks = 0
@@ -163,6 +179,20 @@ class Gossip:
         self._look_at_s = -math.inf
         self._leave_by_s: float | None = None
         self._left = False
+        self.team: Team | None = None
+        if spec.one_model and steps is not None:
+            self.team = Team(
+                own,
+                spec,
+                self.neighbourhood,
+                seed=seed,
+                epoch=epoch,
+                steps=steps,
+                batch=batch,
+                parameters=sum(layout.part_elements),
+                trained=trained,
+                confirmed=confirmed,
+            )
 
     # --- for the shell and for people ---
 
@@ -174,13 +204,26 @@ class Gossip:
         if self._leave_by_s is not None:
             return self._leave_by_s
         owed = self._pushes.wake_at_s if self._may_push else math.inf
-        return min(self.neighbourhood.wake_at_s, joiner, owed, self._job_due_s)
+        team = self.team.wake_at_s if self.team and self._takes_part else math.inf
+        return min(self.neighbourhood.wake_at_s, joiner, owed, team, self._job_due_s)
 
     @property
     def _job_due_s(self) -> float:
         """When the next batch may start, if only the rate limit delays it."""
         idle = self._awaited is None and self._joiner is None and not self.divergence.halted
-        return self._train_at_s if idle and not self.finished and self._may_begin() else math.inf
+        return self._batch_at_s if idle and not self.finished and self._may_begin() else math.inf
+
+    @property
+    def _batch_at_s(self) -> float:
+        return max(self._train_at_s, self.team.work.not_before_s if self.team else -math.inf)
+
+    @property
+    def _takes_part(self) -> bool:
+        return self._joiner is None and self._leave_by_s is None and not self.divergence.halted
+
+    @property
+    def _takes_models(self) -> bool:
+        return not self.finished or (self.team is not None and self.team.takes_models)
 
     @property
     def status(self) -> PeerStatus:
@@ -205,7 +248,8 @@ class Gossip:
     @property
     def final(self) -> bool:
         """Whether training has ended without diverging, and no job can change the model any more."""
-        return self.finished and self._awaited is None and not self.divergence.halted
+        is_fixed = self.team.final if self.team else self._awaited is None
+        return self.finished and is_fixed and not self.divergence.halted
 
     @property
     def starting(self) -> bool:
@@ -239,6 +283,15 @@ class Gossip:
     def handle(self, event: GossipEvent) -> Sequence[GossipEffect]:
         if self._left:
             return self._after_leaving(event)
+        if self.team is None:
+            return self._handle(event)
+        effects = [*self.team.observe(event), *self._handle(event)]
+        if self._takes_part:
+            now_s = event.now_s
+            effects += [*self.team.agree(now_s), *self._next_job(now_s), *self.team.reports(now_s)]
+        return effects
+
+    def _handle(self, event: GossipEvent) -> list[GossipEffect]:
         match event:
             case Tick(now_s):
                 return self._tick(now_s)
@@ -252,8 +305,17 @@ class Gossip:
                 return self._rewired(now_s)
             case DrainWanted(now_s):
                 return self._drain(now_s)
-            case Trained() | SnapshotTaken() | Averaged() | RolledBack():
+            case (
+                Trained()
+                | SnapshotTaken()
+                | Averaged()
+                | RolledBack()
+                | ModelProposed()
+                | FinalStored()
+            ):
                 return self._job_done(event)
+            case FinalFetched() | FinalFailed():
+                return []
             case ModelArrived():
                 return self._arrived(event)
             case PushAnswered(now_s, call, answer):
@@ -275,7 +337,7 @@ class Gossip:
 
     # --- the first model ---
 
-    def _new_joiner(self, now_s: float, *, insist: bool) -> Joiner:
+    def _new_joiner(self, now_s: float, *, insist: bool, trained_min: int = 0) -> Joiner:
         return Joiner(
             now_s,
             layout=self._layout.digest,
@@ -283,7 +345,7 @@ class Gossip:
             rng=self._rng,
             insist=insist,
             parameters=sum(self._layout.part_elements),
-            trained_min=self._trained_min,
+            trained_min=max(trained_min, self._trained_min),
         )
 
     def _start_on(
@@ -320,6 +382,8 @@ class Gossip:
         elif self._trained < self._trained_min or self.awaits_holder:
             self._joiner = self._new_joiner(now_s, insist=False)
         self._has_model = self._joiner is None
+        if self.team:
+            self.team.joined(now_s, self._trained)
         return self._next_job(now_s)
 
     def _new_epoch(self) -> None:
@@ -336,24 +400,21 @@ class Gossip:
         self._awaited = None
         effects: list[GossipEffect] = []
         match event:
-            case Trained(_, finite):
-                self.divergence.record(
-                    finite=finite,
-                    loss=event.loss,
-                    first=not self._trained,
-                    last=self._trained + 1 == self._steps,
-                )
-                finite = finite and not self.divergence.halted
-                self._trained += not self.divergence.halted  # a halted run never finishes
-                self._since_snapshot += 1
-                self._since_average = [since + 1 for since in self._since_average]
-                self._inbox.batch_done()
+            case Trained():
+                finite = self._count_batch(event)
+            case ModelProposed(_, sequence):
+                self._sequence = sequence
+                self._has_snapshot = finite = True
+                effects = [DropModel(handle) for handle in self._inbox.keep_only(())]
+            case FinalStored():
+                finite = True
             case SnapshotTaken(now_s, sequence, finite):
                 if finite:
                     self._sequence = sequence
                     self._has_snapshot = True
                     self._rollbacks = 0
-                    self._pushes.owe_all()
+                    if self.team is None or self._takes_models:
+                        self._pushes.owe_all()
                     effects = self._push_owed(now_s)
                 else:
                     self.divergence.retract(last=self.finished)
@@ -378,6 +439,27 @@ class Gossip:
             return [RollBack()]
         return [*effects, *self._next_job(event.now_s)]
 
+    def _count_batch(self, event: Trained) -> bool:
+        """Return whether its result is usable."""
+        step = self.team.step if self.team else self._trained + 1
+        self.divergence.record(
+            finite=event.finite, loss=event.loss, first=not self._trained, last=step == self._steps
+        )
+        if not self.divergence.halted:  # a halted run never finishes
+            self._trained = step
+        self._since_snapshot += 1
+        self._since_average = [since + 1 for since in self._since_average]
+        self._inbox.batch_done()
+        return event.finite and not self.divergence.halted
+
+    def _follow(self, team: Team) -> None:
+        """Take the team's step, which the work of others also advances."""
+        if team.is_over and not self.finished and team.takes_models:
+            self.divergence.record(finite=True, loss=None, last=True)
+            self._since_snapshot += 1
+        if not self.divergence.halted:
+            self._trained = team.step
+
     def _next_job(self, now_s: float) -> list[GossipEffect]:
         """Choose the next job on the model: average, snapshot or train, in that priority.
 
@@ -389,11 +471,17 @@ class Gossip:
             return []
         if self._leave_by_s is not None:
             return self._leave_when_idle()
-        job = self._job()
+        if self.team and not self.divergence.halted:
+            if self.team.catch_up(now_s):
+                self._joiner = self._new_joiner(now_s, insist=True, trained_min=self._trained + 1)
+                return self._rewired(now_s)
+            self._follow(self.team)
+        job = self._job() or self._final_job(now_s)
         if isinstance(job, TrainBatch):
-            if now_s < self._train_at_s:
-                return []  # rate-limited by `batch_every_s`; a Tick follows
+            if now_s < self._batch_at_s:
+                return []  # rate-limited by `batch_every_s` or `lead_max`; a Tick follows
             self._train_at_s = now_s + self._spec.batch_every_s
+            job = self.team.work.begin(now_s) if self.team else job
         if job is None:
             return []
         self._awaited = _ANSWER_TO[type(job)]
@@ -411,12 +499,25 @@ class Gossip:
             return None
         return None if self.waits_for_peers else TrainBatch()
 
+    def _final_job(self, now_s: float) -> AverageModels | ProposeModel | StoreFinal | None:
+        """A team's members average their last models, and then agree on one result."""
+        if self.team is None or not self.finished or self.divergence.halted:
+            return None
+        if self.team.takes_models and self.team.gathers(now_s):
+            return None
+        for part in range(self._parts):
+            if self.team.takes_models and self._inbox.count(part) and part not in self._closed:
+                self._closed.add(part)
+                return self._average(part)
+        return self.team.final_job(self._sequence + 1)
+
     def _average(self, part: int) -> AverageModels:
         models = self._inbox.take(part)
         neighbours = self.neighbourhood.in_order()
         senders = dict(models)
         doubtful = [peer for peer, n in neighbours if peer in senders and n.catching_up.averaged()]
-        return AverageModels(part, models, tuple(doubtful))
+        average = AverageModels(part, models, tuple(doubtful))
+        return self.team.weigh(average) if self.team else average
 
     def _may_begin(self) -> bool:
         enough = len(self.neighbourhood.current) >= self._spec.neighbours_to_start
@@ -444,15 +545,20 @@ class Gossip:
             effects.append(Blame(event.peer, "a model whose layout differs from the run's"))
         elif verdict == "non-finite":
             effects.append(Blame(event.peer, "a model with values that are not finite"))
-        elif verdict == "unknown" and event.now_s >= self._look_at_s:
-            self._look_at_s = event.now_s + _LOOK_S
-            effects.append(LookForContacts())
+        elif verdict == "unknown":
+            effects += self._look(event.now_s)
         elif verdict == "taken":
             neighbour = self.neighbourhood.current[event.peer]
             neighbour.models += 1
             neighbour.heard_s = event.now_s
             neighbour.finished = False
         return [*effects, *self._rewired(event.now_s)]
+
+    def _look(self, now_s: float) -> list[GossipEffect]:
+        if now_s < self._look_at_s:
+            return []
+        self._look_at_s = now_s + _LOOK_S
+        return [LookForContacts()]
 
     def _judge(self, event: ModelArrived) -> tuple[Verdict, int | None]:
         """Return the verdict on a model, and the one it replaces. The first failing check decides."""
@@ -471,7 +577,7 @@ class Gossip:
             return "bad", None
         if not event.finite:
             return "non-finite", None
-        if self.finished:
+        if not self._takes_models:
             return "finished", None
         lead = self._trained - self._spec.batches - push.trained
         catching_up = self.neighbourhood.current[event.peer].catching_up
@@ -480,6 +586,8 @@ class Gossip:
         return self._inbox.offer(event.peer, push, event.handle)
 
     def _received(self, now_s: float, peer: PeerID, message: object) -> list[GossipEffect]:
+        if self.team and isinstance(message, Report):
+            return [] if self.neighbourhood.knows(peer) else self._look(now_s)
         if not isinstance(message, Leaving):
             return [Blame(peer, "a message that is not a gossip cast")]
         self.neighbourhood.gone(now_s, peer)
@@ -535,6 +643,6 @@ class Gossip:
         """After leaving, only late arrivals need a reply."""
         if isinstance(event, ModelArrived):
             return [AnswerPush(event.handle, PushAnswer("draining"))]
-        if isinstance(event, ModelFetched):
+        if isinstance(event, ModelFetched | FinalFetched):
             return [DropModel(event.handle)]
         return []

@@ -141,7 +141,7 @@ class Joiner:
         """The batch count to assume for the adopted model: the lower median of all offers, so that one
         Byzantine peer among several cannot end our training before it starts.
         """
-        claims = [offer.trained for offer in self._offers.values() if offer.root]
+        claims = [offer.trained for offer in self._offers.values() if offer.root or offer.trained]
         return max(self._trained_min, statistics.median_low(claims or [0]))
 
     def _ask(self, now_s: float, neighbours: Collection[PeerID]) -> list[GossipEffect]:

@@ -4,7 +4,7 @@
 |---|---|---|
 | `gossip` | Push, the part's parameters as one flat tensor | PushAnswer |
 | `gossip` | OfferWanted | ModelOffer (the bytes are then fetched as a snapshot, by their root) |
-| `gossip` (cast) | Leaving | |
+| `gossip` (cast) | Leaving, Report | |
 
 Tags are part of the wire format: a new message gets a new tag, and a tag never changes its meaning.
 """
@@ -91,13 +91,34 @@ class Leaving:
     """Peer -> neighbours: I am leaving, so choose another neighbour."""
 
 
-Message: TypeAlias = Push | PushAnswer | OfferWanted | ModelOffer | Leaving
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Report:
+    """A member's progress, in a run with `one_model`. Each replaces the last, so any may be lost."""
+
+    epoch: Natural
+    """Increases with each start of the sender."""
+    sequence: Natural
+    total: Natural
+    position: Natural
+    """How much of `total` is done: the team's samples with a recipe, otherwise the sender's steps."""
+    samples: Natural
+    """The sender's share of the divided work in this epoch."""
+    chunks: Annotated[tuple[Natural, ...], Size(0, 2)]
+    """The chunk of the data that it reads, and the one that it has reserved."""
+    root: Annotated[bytes, Size(0, 32)]
+    """Hash of its final model; empty until it has one."""
+    settled: bool
+    confirmed: bool
+
+
+Message: TypeAlias = Report | Push | PushAnswer | OfferWanted | ModelOffer | Leaving
 _TAGS: Final[dict[str, type[Message]]] = {
     "push": Push,
     "answer": PushAnswer,
     "offer-wanted": OfferWanted,
     "offer": ModelOffer,
     "leaving": Leaving,
+    "report": Report,
 }
 _CODEC: Final = Tagged[Message]("gossip message", _TAGS)
 encode_message = _CODEC.encode

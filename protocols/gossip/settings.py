@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, ClassVar, Literal
 
 from murmura.protocols.run import RunSpec
@@ -22,9 +22,8 @@ class GossipSpec:
         lacks={
             Feature.UPLOAD: "it has no outer method",
             Feature.SPLIT_MODEL: "every peer holds the whole model",
-            Feature.SHARDS: "its peers do not divide one order of the data",
             Feature.VERIFICATION: "there is no common state from which to recompute an update",
-            Feature.REWIND: "its peers count their own steps",
+            Feature.REWIND: "its peers have different models during training",
         },
         host_vectors=4.0,  # the base, two snapshots and one neighbour's model
     )
@@ -67,10 +66,23 @@ class GossipSpec:
     def __post_init__(self) -> None:
         if 0 < self.variance_factor < 1.5:
             raise SchemaError("variance_factor", "must be 0, or at least 1.5: honest peers differ")
+        if (self.recipe or self.lead_max) and not self.one_model:
+            raise SchemaError("one_model", "must be true with a recipe or with lead_max")
+
+    def refine_traits(self, declared: ModeTraits) -> ModeTraits:
+        """Add what depends on the recipe."""
+        lacks = dict(declared.lacks)
+        if not self.recipe:
+            lacks[Feature.SHARDS] = "its peers divide the data only with a recipe"
+        return replace(declared, lacks=lacks)
 
     def check_run(self, run: RunSpec) -> None:
-        """Refuse a model that cannot learn from the run's data."""
+        """Refuse a model that cannot learn from the run's data, and data that a team cannot share."""
         check_learns(run)
+        if self.one_model and run.data.kind == "script":
+            raise SchemaError("gossip.one_model", "is not available to scripts")
+        if self.recipe and (run.has_own_data or not run.data.is_ordered):
+            raise SchemaError("gossip.recipe", "needs shared data, as `murmura new` describes it")
 
     batch_every_s: Annotated[float, Range(0.0, 3600.0)] = 0.0
     """Minimum interval between batches, which evens out fast and slow machines."""
@@ -81,7 +93,9 @@ class GossipSpec:
     Without a recipe, each peer takes all steps.
     """
     one_model: bool = False
-    """At the end, members agree on one model, which those that return or join later receive too."""
+    """At the end, members agree on one model, which those that return or join later receive too.
+    A recipe and `lead_max` require this.
+    """
     lead_max: Annotated[int, Range(0, 1 << 30)] = 0
     """Without a recipe, a peer slows down while it is more than this many steps ahead of others.
     0 disables this.

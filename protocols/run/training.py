@@ -17,7 +17,7 @@ class TrainingSpec:
     ADDED: ClassVar[tuple[str, ...]] = ("tokens", "passes", "teach")
 
     batch: Annotated[int, Range(1, 1 << 24)] = 32
-    """Samples or sequences per optimizer step: global in a pipeline or with `collective.recipe`,
+    """Samples or sequences per optimizer step: global in a pipeline or with a `recipe`,
     otherwise per peer.
     """
     steps: Positive = 120

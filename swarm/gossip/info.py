@@ -21,6 +21,8 @@ def _unused_settings(run: RunSpec) -> UnusedSettings:
     spec = run.settings(GossipSpec)
     if spec.neighbours != "random":
         yield "gossip", ("degree",), f'with neighbours = "{spec.neighbours}"'
+    if spec.recipe:
+        yield "gossip", ("own_share", "lead_max"), "with a recipe"
     if not spec.correct:
         yield "gossip", ("target",), "with correct = false"
 

@@ -16,6 +16,7 @@ from torch import Tensor
 
 from murmura.protocols.founding import MODEL_HOLDER
 from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.gossip.team.team import Team
 from murmura.protocols.shown import counted
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.gossip.arithmetic import Averaging
@@ -36,9 +37,7 @@ from murmura.swarm.whole_model.recovery import may_recover, probe_losses, recove
 
 log = logging.getLogger(__name__)
 
-_COMPLETE: Final = (
-    "nothing: all batches are trained; `murmura export PATH` writes this peer's model"
-)
+_COMPLETE: Final = "nothing: all batches are trained; `murmura export PATH` writes the model"
 
 
 class GossipMode(WholeModelMode[Models, GossipPeer]):
@@ -49,6 +48,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         self._spec = context.run.settings(GossipSpec)
         self._averaging: Averaging | None = None
         self._rollbacks = 0
+        self._samples = 0
         self._own = OwnModel.of(context, MODEL)
 
     @property
@@ -99,19 +99,29 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             ),
             run_batch=self._run_batch,
             has_data=self._local.has_data,
+            confirmed=self._own.loaded.confirmed,
         )
 
     def _result(self, model: Models) -> tuple[str, Tensor]:
+        if self._team:
+            return self._team.agreement.root.hex(), model.learner.flat
         return f"after {self._averages} averages", model.learner.flat
 
     async def _stepped(self, resources: Resources) -> None:
         if self._model is not None:
-            await self._own.offer(self._model.learner, self._averages, resources.compute)
+            await self._own.offer(
+                self._model.learner,
+                self._averages,
+                resources.compute,
+                confirmed=self._confirmed,
+                any_version=bool(self._spec.recipe),
+            )
 
     # --- progress ---
 
     def _trained(self, trained: TrainedBatch, evaluation: Evaluation | None) -> None:
         self._local.trained(trained)
+        self._samples += self._run.training.batch if trained.samples is None else trained.samples
         if evaluation is not None:
             self._evaluated(evaluation)
         if self._step == self._run.training.steps:
@@ -136,14 +146,14 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         if self._peer is None:
             return None
         if self._peer.core.finished:
-            return _COMPLETE
+            return self._peer.waiting_for or _COMPLETE
         if self._peer.core.awaits_holder:
             return MODEL_HOLDER
         if self._peer.core.starting:
             return "a neighbour's model to start from"
         if missing := self._peer.core.waits_for_peers:
             return f"{counted(missing, 'more peer')} before starting"
-        return None
+        return self._peer.waiting_for
 
     def progress(self) -> Progress:
         progress = super().progress()
@@ -165,6 +175,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         scales = self._averaging.scales if self._averaging is not None else ()
         return status | {
             "epoch": peer.core.status.epoch,
+            "samples_trained": self._samples,
             "snapshots": peer.snapshots_taken,
             "started_from": str(peer.started_from) if peer.started_from else None,
             "averages": peer.core.status.averages,
@@ -198,11 +209,16 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
 
     def parts(self) -> Sequence[Part]:
         models = self._model
-        return (
-            ()
-            if models is None
-            else (self._own.part(models.learner, OwnNote(averages=self._averages)),)
-        )
+        note = OwnNote(averages=self._averages, confirmed=self._confirmed)
+        return () if models is None else (self._own.part(models.learner, note),)
+
+    @property
+    def _team(self) -> Team | None:
+        return self._peer.core.team if self._peer is not None else None
+
+    @property
+    def _confirmed(self) -> bool:
+        return self._peer is not None and self._peer.confirmed
 
     @property
     def _averages(self) -> int:
@@ -219,7 +235,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         vectors = [await peer.on_model(models.copy)]
         if vectors[0] is None:
             raise ExportRefusedError("this peer's model is currently not finite")
-        if options.get("consensus"):
+        if options.get("consensus") and not (self._team and peer.finished):
             for who, _ in peer.core.neighbourhood.in_order():
                 vectors.append(await peer.fetch_newest(who))
         found = [vector for vector in vectors if vector is not None]

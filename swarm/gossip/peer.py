@@ -10,7 +10,6 @@ import functools
 import itertools
 import logging
 import random
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -32,20 +31,25 @@ from murmura.protocols.gossip.events import (
     AdoptModel,
     AnswerPush,
     AskOffer,
+    Assignment,
     Averaged,
     AverageModels,
     DropModel,
+    FetchFinal,
     FetchModel,
+    FinalStored,
     GossipEffect,
     GossipEvent,
     ModelFailed,
     ModelFetched,
     OfferAnswered,
     OfferFailed,
+    ProposeModel,
     PushModel,
     RollBack,
     RolledBack,
     SnapshotTaken,
+    StoreFinal,
     TakeSnapshot,
     TrainBatch,
 )
@@ -56,13 +60,13 @@ from murmura.protocols.gossip.messages import (
     ModelOffer,
     OfferWanted,
     Push,
+    Report,
     decode_message_untrusted,
     encode_message,
     signed_bytes,
 )
 from murmura.protocols.ids import PeerID
 from murmura.protocols.state_calls import STATE_SERVICE
-from murmura.protocols.validation import Validation
 from murmura.swarm.calls import (
     CALL_FAILURES,
     Answer,
@@ -70,12 +74,15 @@ from murmura.swarm.calls import (
 )
 from murmura.swarm.calls.endpoints import SHORT, Endpoint
 from murmura.swarm.gossip.arithmetic import Averaging
+from murmura.swarm.gossip.final import FinalModel
 from murmura.swarm.gossip.info import MODE, MODEL
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.models import Received as ReceivedModel
 from murmura.swarm.gossip.receiving import Receiver
 from murmura.swarm.gossip.sending import Sender
-from murmura.swarm.learner.model import Correction, TrainedBatch
+from murmura.swarm.gossip.steps import Steps
+from murmura.swarm.gossip.team_status import Credits, team_warnings
+from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
@@ -104,7 +111,7 @@ class GossipHooks(Hooks):
 
 
 class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
-    """I/O shell of `protocols.gossip.gossip`. See `Gossip` for epoch, joins, averages and has_data."""
+    """I/O shell of `protocols.gossip.gossip`. See `Gossip` for the arguments that they share."""
 
     SERVICE = GOSSIP_SERVICE
     encode = staticmethod(encode_message)
@@ -125,6 +132,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         hooks: GossipHooks,
         run_batch: RunBatch | None = None,
         has_data: bool = True,
+        confirmed: bool = False,
     ) -> None:
         super().__init__(context, resources, hooks, run_batch=run_batch)
         self._models = models
@@ -146,14 +154,25 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             has_data=has_data,
             waits=True,
             has_begun=context.has_begun,
+            batch=run.training.batch,
+            confirmed=confirmed,
         )
+        self.confirmed = confirmed and self.core.finished
+        """To be stored with the model, and passed back after a restart."""
+        self._steps = Steps(context, models, hooks.retain)
+        self._final = FinalModel(context, resources, models, has_data=has_data)
+        self._credits: Credits | None = None
+        if self.core.team and (work := self.core.team.divided):
+            self._credits = Credits(context.contributions, work.tally, batch=run.training.batch)
         self.divergence = self.core.divergence
         self._handles = itertools.count(1)
         self._sender = Sender(run, models, ask=self._ask, feed=self._driver.feed)
         self._receiver = Receiver(
             self.core, models, resources.codec, handles=self._handles, feed=self._driver.feed
         )
-        self.snapshots = Snapshots(lambda name: None, resources.compute, resources.codec)
+        self.snapshots = Snapshots(
+            lambda name: None, resources.compute, resources.codec, kept=self._final.served
+        )
         self._offered: Snapshot | None = None
         self._offered_of: tuple[int, int] | None = None
         self._send_job, self._jobs = trio.open_memory_channel[Callable[[], Awaitable[None]]](2)
@@ -177,6 +196,18 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
     def finished(self) -> bool:
         return self.core.final
 
+    @property
+    def waiting_for(self) -> str | None:
+        """What a peer that has begun training waits for, if anything."""
+        team = self.core.team
+        if team is None or team.final:
+            return None
+        if team.is_over:
+            return "the members to agree on the final model"
+        if team.work.not_before_s > trio.current_time():
+            return "slower members to catch up"
+        return None
+
     async def _open(self, nursery: trio.Nursery) -> None:
         self._start(self._do_jobs)
 
@@ -194,8 +225,8 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
 
     def _perform(self, effect: GossipEffect) -> None:
         match effect:
-            case TrainBatch():
-                self._do_next(self._train)
+            case TrainBatch(assignment):
+                self._do_next(self._train, assignment)
             case TakeSnapshot(sequence):
                 self._do_next(self._take_snapshot, sequence)
             case AverageModels(part, models, doubtful):
@@ -221,6 +252,12 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
                 self._start(self._ask_offer, peer)
             case FetchModel(peer, offer):
                 self._start(self._fetch, peer, offer)
+            case ProposeModel():
+                self._do_next(self._propose, effect)
+            case StoreFinal():
+                self._do_next(self._store_final, effect)
+            case FetchFinal():
+                self._start(self._fetch_final, effect)
             case Send() | Blame() | LookForContacts() | Left():
                 self._perform_common(effect)
             case _:
@@ -237,35 +274,28 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
 
     # --- work on the model ---
 
-    async def _train(self) -> None:
-        trained, evaluation = await self._run_batch(self._train_and_look)
+    async def _train(self, assignment: Assignment | None) -> None:
+        if assignment and not await self._steps.prepare(assignment, self._is_under_way):
+            self._driver.feed(Trained(trio.current_time(), finite=True, loss=None))
+            return
+        step = functools.partial(self._steps.train, assignment)
+        trained, evaluation = await self._run_batch(step)
         if trained.finite:
-            own = {self._context.me: self._context.run.training.batch}
-            self._context.contributions.accept(self._models.learner.trained, own)
+            self._credit_step()
             await self._hooks.stepped()
         self._hooks.trained(trained, evaluation)
         self._driver.feed(Trained(trio.current_time(), trained.finite, loss=trained.batch_loss))
 
-    def _train_and_look(self) -> tuple[TrainedBatch, Evaluation | None]:
-        """On the compute thread."""
-        learner = self._models.learner
-        started_s = time.perf_counter()
-        trained = learner.train_batch(Correction(anchor=self._models.base))
-        self._models.training_seconds += time.perf_counter() - started_s
-        every = self._evaluate_every
-        last = learner.trained >= self._context.run.training.steps
-        due = trained.finite and every and (last or learner.trained % every == 0)
-        return trained, self._evaluate(writes=True) if due else None
+    def _is_under_way(self) -> bool:
+        return self.core.team is None or not self.core.team.is_over
 
-    def _evaluate(self, *, writes: bool = False) -> Evaluation | None:
-        """On the compute thread."""
-        learner = self._models.learner
-        if learner.evaluator is None:
-            return None
-        evaluation = learner.evaluator.evaluate(writes=writes)
-        if evaluation.has_loss:
-            self._hooks.retain(Validation(learner.trained, evaluation.loss), learner.flat)
-        return evaluation
+    def _credit_step(self) -> None:
+        step = self._models.learner.trained
+        if self._credits:
+            self._credits.record(step)
+        else:
+            own = {self._context.me: self._context.run.training.batch}
+            self._context.contributions.accept(step, own)
 
     async def _adopt(self, vector: Tensor, trained: int) -> None:
         if evaluation := await self._compute.run_own(self._adopt_and_look, vector, trained):
@@ -277,9 +307,11 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         """On the compute thread."""
         self._models.adopt(vector, trained)
         can_evaluate = self._has_data and self._context.run.evaluates_result
-        return self._evaluate(writes=True) if can_evaluate else None
+        return self._steps.evaluate(writes=True) if can_evaluate else None
 
     async def _take_snapshot(self, sequence: int) -> None:
+        if self.core.team:
+            await self._compute.run_own(self._final.measure_update)
         vector = await self._compute.run_own(self._models.copy)
         if vector is not None:
             self._models.keep(sequence, vector)
@@ -297,10 +329,15 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             own = self._hooks.own_part()
             checkpoints = self._context.checkpoints
             self.diluted = await checkpoints.abandon(own, self._compute, steps=max(1, lead))
-            log.warning("%s", *self.warnings)
+            log.warning("%s", *self._dilution_warnings)
 
     @property
     def warnings(self) -> tuple[str, ...]:
+        team = self.core.team
+        return (*self._dilution_warnings, *(team_warnings(team) if team else ()))
+
+    @property
+    def _dilution_warnings(self) -> tuple[str, ...]:
         if self.diluted is None:
             return ()
         item = self.diluted.as_in(self._context.checkpoints.abandoned)
@@ -323,7 +360,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         self._hooks.averaged(done)
         refused = tuple(received[row][0] for row in done.refused)
         for peer, model in received:
-            if done.finite and model.push and peer not in refused:
+            if done.finite and model.push and peer not in refused and not self._credits:
                 self._context.contributions.accept_model(peer, model.push.epoch, model.push.trained)
         self._driver.feed(Averaged(trio.current_time(), part, refused, done.finite))
 
@@ -333,11 +370,34 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         learner = self._models.learner
         if self.divergence.halted:
             learner.trained = self.core.status.trained
-        elif self.core.finished:  # the last step failed, so this is the final model
-            if evaluation := await self._compute.run_own(self._evaluate):
+        elif self.core.finished and not self.core.team:  # so this is the final model
+            if evaluation := await self._compute.run_own(self._steps.evaluate):
                 self._hooks.evaluated(evaluation)
             await self._hooks.stepped()
         self._driver.feed(RolledBack(trio.current_time()))
+
+    # --- a team's final model ---
+
+    async def _propose(self, job: ProposeModel) -> None:
+        self.confirmed = self.confirmed and job.handle is None
+        self._driver.feed(await self._final.propose(job))
+
+    async def _fetch_final(self, wanted: FetchFinal) -> None:
+        self._driver.feed(await self._final.fetch(wanted, next(self._handles)))
+
+    async def _store_final(self, job: StoreFinal) -> None:
+        run = self._context.run
+        self._models.learner.trained = run.training.steps
+        self.confirmed = job.confirmed
+        if self._credits:
+            self._credits.record(run.training.steps)
+        if job.is_new and self._has_data and run.evaluates_result:
+            evaluate = functools.partial(self._steps.evaluate, writes=True)
+            if evaluation := await self._compute.run_own(evaluate):
+                self._hooks.evaluated(evaluation)
+        await self._hooks.stepped()
+        log.info("the final model is stored: confirmed=%s", job.confirmed)
+        self._driver.feed(FinalStored(trio.current_time(), job.confirmed))
 
     # --- request handlers ---
 
@@ -351,7 +411,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
                 incoming.timeout.deadline += self._offer_s
                 async with self._offer_lock:  # one copy, however many ask
                     return Answer(encode_message(await self._offer()))
-            case Leaving():
+            case Leaving() | Report():
                 return self._heard(incoming, message)
             case _:
                 raise RemoteProtocolError(f"{type(message).__name__} is not a request")

@@ -135,12 +135,19 @@ class OwnModel:
         for name, tensor in self._extra.items():
             spool.copy_into(tensor, tensors[name])
 
-    async def offer(self, learner: LocalModel, averages: int, compute: ComputeThread) -> None:
-        """Offer a checkpoint after a step."""
+    async def offer(
+        self,
+        learner: LocalModel,
+        averages: int,
+        compute: ComputeThread,
+        *,
+        confirmed: bool = False,
+        any_version: bool = False,
+    ) -> None:
+        """Offer a checkpoint after a step. `any_version` is for a count that skips numbers."""
         last = learner.trained >= self._steps
         if self._ended:  # the final model was rolled back or replaced, and has the same version
             self.new_epoch()
         self._ended = last
-        await self._checkpoints.offer(
-            self.part(learner, OwnNote(averages=averages)), compute, last=last
-        )
+        part = self.part(learner, OwnNote(averages=averages, confirmed=confirmed))
+        await self._checkpoints.offer(part, compute, last=last, any_version=any_version)

@@ -25,6 +25,8 @@ class OwnNote:
     """Its steps since `base` are in no other peer's model."""
     phase: int = 0
     """The number of the amendment under which it was written."""
+    confirmed: bool = False
+    """It is the run's final model, and another member held it too."""
 
     def to_bytes(self) -> bytes:
         note: dict[str, Any] = {"averages": self.averages}
@@ -32,6 +34,8 @@ class OwnNote:
             note |= {"base": self.base, "alone": self.alone, "settled": self.settled}
         if self.phase:
             note["phase"] = self.phase
+        if self.confirmed:
+            note["confirmed"] = True
         return bytes(msgpack.packb(note))
 
 
@@ -52,4 +56,5 @@ def own_note(raw: bytes) -> OwnNote:
         alone=note.get("alone") is True,
         settled=note.get("settled") is True,
         phase=phase if type(phase) is int else 0,
+        confirmed=note.get("confirmed") is True,
     )

@@ -13,7 +13,7 @@ from tests.swarm.huggingface.families import write_family
 
 OPTIONS = {
     "collective": ("--lora", "2"),
-    "gossip": ("--lora", "2", "--own-data", "--mode", "gossip"),
+    "gossip": ("--lora", "2", "--mode", "gossip"),
     "pipeline": ("--lora", "2", "--stages", "2"),
     "routed": ("--lora", "2", "--experts"),
 }

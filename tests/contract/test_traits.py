@@ -38,6 +38,7 @@ USES = {
 }
 ALSO_NEEDS = {
     ("collective", Feature.SHARDS): {"recipe": "pretraining"},
+    ("gossip", Feature.SHARDS): {"recipe": "pretraining", "one_model": True},
     ("collective", Feature.VERIFICATION): {"aggregate": "clip", "local_steps": 4},
 }
 

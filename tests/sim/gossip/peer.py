@@ -100,10 +100,15 @@ class GossipPeer(SimPeer):
             halts=True,
             steps=world.steps,
             founds=self._founder,
+            **self.restore(saved),
         )
         self._founder = False
         self.begin(self.core)
         self._look_again(self.lifecycle)
+
+    def restore(self, saved: Any) -> dict[str, Any]:
+        """Load what is on the disk, and return the core's arguments that describe it."""
+        return {}
 
     def _look_again(self, lifecycle: int) -> None:
         """Look into the directory, again and again."""

@@ -1,0 +1,1 @@
+"""What gossip peers decide together: their shares of the work, their pace and the final model."""

@@ -1,0 +1,88 @@
+"""A gossip peer's training steps and evaluations."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+import trio
+from torch import Tensor
+
+from murmura.protocols.gossip.events import Assignment
+from murmura.protocols.validation import Validation
+from murmura.swarm.gossip.models import Models
+from murmura.swarm.learner.model import Correction, TrainedBatch
+from murmura.swarm.learner.task import Evaluation
+from murmura.swarm.mode import RunContext
+
+_DATA_WAIT_S: Final = 5.0
+
+
+class Steps:
+    """`retain` is the hook of that name."""
+
+    def __init__(
+        self, context: RunContext, models: Models, retain: Callable[[Validation, Tensor], None]
+    ) -> None:
+        self._training = context.run.training
+        self._source = context.source
+        self._models = models
+        self._retain = retain
+
+    async def prepare(self, assignment: Assignment, is_wanted: Callable[[], bool]) -> bool:
+        """Wait for a step's samples while they are wanted, and return whether they have come."""
+        self._source.expect(assignment.upcoming, end=self._training.steps * self._training.batch)
+        while is_wanted():
+            with trio.move_on_after(_DATA_WAIT_S):
+                await self._source.ready(assignment.positions)
+                return True
+        self._source.expect((), end=0)
+        return False
+
+    # --- on the compute thread ---
+
+    def train(self, assignment: Assignment | None) -> tuple[TrainedBatch, Evaluation | None]:
+        """Take one step, and evaluate the model if that is due."""
+        learner = self._models.learner
+        before = learner.trained
+        correction = Correction(anchor=self._models.base)
+        started_s = time.perf_counter()
+        if assignment is None:
+            trained = learner.train_batch(correction)
+        else:
+            trained = self._train_share(assignment, correction)
+        self._models.training_seconds += time.perf_counter() - started_s
+        is_due = trained.finite and self._is_evaluated(before, learner.trained)
+        return trained, self.evaluate(writes=True) if is_due else None
+
+    def evaluate(self, *, writes: bool = False) -> Evaluation | None:
+        learner = self._models.learner
+        if learner.evaluator is None:
+            return None
+        evaluation = learner.evaluator.evaluate(writes=writes)
+        if evaluation.has_loss:
+            self._retain(Validation(learner.trained, evaluation.loss), learner.flat)
+        return evaluation
+
+    def _train_share(self, assignment: Assignment, correction: Correction) -> TrainedBatch:
+        learner = self._models.learner
+        samples = len(assignment.positions)
+        trained = learner.train_samples(
+            assignment.positions,
+            progress=assignment.progress,
+            scale=assignment.lr_scale,
+            correction=correction,
+        )
+        step = int(assignment.progress + samples / self._training.batch)
+        learner.trained = min(step, self._training.steps - 1)  # the last is the agreed model's
+        return replace(trained, samples=samples)
+
+    def _is_evaluated(self, before: int, step: int) -> bool:
+        every = self._training.evaluate_every
+        if not every:
+            return False
+        if step >= self._training.steps:
+            return not self._models.spec.one_model
+        return step // every > before // every

@@ -1,0 +1,1 @@
+"""Gossip peers that divide the work and end with one model."""
