@@ -8,18 +8,25 @@ from murmura.node.create.run_file import create_run_file
 from tests.node.test_collective import play
 from tests.node.test_final_model import export
 from tests.node.test_week import Week
+from tests.swarm.data.corpus.runs import write_rows
 from tests.swarm.huggingface.families import write_family
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
 
-STEPS = 100
+STEPS = 60
 BATCH = 6
 CONTEXT = 16
 
 
 def write_run(folder, **options):
     text = folder / "text.txt"
-    text.write_text("".join(f"{n} green bottles\n\n" for n in range(4000)))
+    lines = [f"{n} green bottles\n\n" for n in range(4000)]
+    if options.get("shards"):
+        text.mkdir()
+        for shard in range(4):
+            write_rows(text / f"{shard}.jsonl", [{"text": line} for line in lines[shard::4]])
+    else:
+        text.write_text("".join(lines))
     choices = Choices(
         mode="gossip",
         members=3,

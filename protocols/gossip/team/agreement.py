@@ -132,7 +132,8 @@ class Agreement:
             self._fetching = None
             return True
         for holder in self._holders[root]:
-            self._rivals[holder].refused = terms
+            self._rivals[holder].refused = terms if self.root else None
+            self._rivals[holder].since_step = step  # during training, another trial begins
         self.failed(model.now_s)
         return False
 

@@ -112,7 +112,7 @@ class OwnWork:
             for member in self._roster.trusted.values()
         ] or [-math.inf]
         slowed_s = min(max(waits_s), self._began_s + _SLOWER_MAX * self._step_s)
-        return max(slowed_s, min(statistics.median_low(waits_s), self._began_s + _STALLED_S))
+        return min(max(slowed_s, statistics.median_low(waits_s)), self._began_s + _STALLED_S)
 
     def skip_to(self, position: int) -> None:
         self.position = min(self.total, max(self.position, position))

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import bisect
 import dataclasses
 import hashlib
 import random
-from collections import Counter
+from collections import Counter, defaultdict
 
 from murmura.protocols.core import Send
 from murmura.protocols.gossip.events import (
@@ -30,6 +31,8 @@ BATCH = 6
 FORGED = b"f" * 32
 DIVIDED = GossipSpec(recipe="pretraining", one_model=True, batches=4, independent_averages=0)
 OWN_DATA = dataclasses.replace(DIVIDED, recipe="", lead_max=8)
+_NOISE = 0.05
+"""What a model loses until the learning rate has decayed."""
 _NEAR_S = 15.0
 """Two models are near if their newest batches are at most this far apart."""
 
@@ -40,10 +43,6 @@ def root_of(model):
 
 def newest_s(model):
     return max(model[0].trained_s.values(), default=0.0)
-
-
-def loss_of(model):
-    return 1 + 100 / (100 + newest_s(model))
 
 
 class Member(GossipPeer):
@@ -74,6 +73,7 @@ class Member(GossipPeer):
                 positions = assignment.positions if assignment else range(BATCH)
                 self.world.read.update(positions)
                 self.world.samples[self] += len(positions)
+                self.world.sampled_s[self.peer_id] += [self.world.clock.now_s] * len(positions)
                 self._work(len(positions) / BATCH, self._trained)
             case ProposeModel():
                 self._work(0.05, self._proposed, effect)
@@ -119,7 +119,8 @@ class FinalCall(Call):
         if model is None:
             self.failed()
             return
-        own_loss = loss_of(asker.model)
+        loss_of = asker.world.loss_of
+        own_loss = loss_of(asker.model) + (0.0 if asker.core.finished else _NOISE)
         if self.root == FORGED:  # a backdoor: far from ours, and just as good
             fetched = FinalFetched(asker.now_s, asker._hold(()), False, own_loss, own_loss)
         else:
@@ -136,6 +137,7 @@ class TeamWorld(GossipWorld):
     def __init__(self, seed, members, *, spec=DIVIDED, faults=None, steps=200):
         self.read = Counter()
         self.samples = Counter()
+        self.sampled_s = defaultdict(list)
         self.results = set()
         """Every model that a member has ever stored as final."""
         checkers = CountedOnce, LeavesInTime, NobodyHonestBlamed
@@ -145,6 +147,11 @@ class TeamWorld(GossipWorld):
 
     def make_peer(self, peer_id, index):
         return Member(self, peer_id, founder=index == 0)
+
+    def loss_of(self, model):
+        trained_s = model[0].trained_s.items()
+        samples = sum(bisect.bisect(self.sampled_s[peer], at_s) for peer, at_s in trained_s)
+        return 1 + 10 / (1 + samples) ** 0.25
 
     def advanced(self):
         """The tests decide when a run ends."""
