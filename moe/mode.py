@@ -289,7 +289,9 @@ class MoeMode:
                         self._local.stop(f"start: {error}; {_START_HINT}")
                         return
                 await self._wait_for_experts(peer)
-                self._models = await trunk.run_own(Models, learner, self._spec.averaging())
+                self._models = await trunk.run_own(
+                    functools.partial(Models, learner, self._spec.averaging(), same_data=True)
+                )
                 self._local.learner = learner
             self._gossip = GossipPeer(
                 self._context,
@@ -566,6 +568,7 @@ class MoeMode:
             "staleness_max": max((s.staleness_max for s in stats), default=None),
             "stale_refused": sum(s.stale_refused for s in stats),
             "averages": self._averages,
+            "suspects": self._models.screen.suspects() if self._models else [],
             "grid": list(self._spec.grid),
             "layers": [grid.layer for grid in self._grids],
             "members": host_rows(peer.dispatch, self._capacities, now_s),

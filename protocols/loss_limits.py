@@ -22,6 +22,17 @@ _ASSUMED_SHARE: Final = 0.25
 _ROUNDING: Final = 5e-6
 
 
+@dataclass(frozen=True, slots=True)
+class Margin:
+    """How much a loss may rise."""
+
+    nats: float
+    share: float
+
+    def is_exceeded(self, before: float, after: float) -> bool:
+        return math.isfinite(before) and not after <= before * (1 + self.share) + self.nats
+
+
 class Level(enum.IntEnum):
     NORMAL = 0
     HIGH = 1

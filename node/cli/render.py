@@ -114,8 +114,9 @@ def _status_lines(report: dict[str, Any], *, everything: bool) -> Iterator[str]:
 
 def _suspect(row: Mapping[str, Any], names: Mapping[str, str]) -> str:
     peer = row["peer_id"]
-    rounds = row["suspended_rounds"]
     who = f"{names[peer]} ({peer})" if names.get(peer) else peer
+    if (rounds := row.get("suspended_rounds")) is None:
+        return f"{who}: {row['reason']}; this node refuses its models"
     effect = f"suspended, rounds left: {rounds}" if rounds else "ignored in this node's shard"
     return f"{who}: {row['reason']}; {effect}"
 

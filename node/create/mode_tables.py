@@ -103,7 +103,9 @@ def _gossip(choices: Choices, found: Findings, design: Design) -> Table:
         "one_model": Commented(True, "all members end with the same model"),
         "independent_averages": 0,
         "correct": Commented(not found.has_weights, "variance correction; helps from scratch"),
-        "variance_factor": Commented(0, "honest models differ when their data does"),
+        "codec": Commented("e3m0", "pushes carry the model's change, in 4 bits per parameter"),
+        "link_share": Commented(0.5, "a slow link gets more steps between exchanges"),
+        "screen": Commented(True, "refuses the models of a faulty member"),
     }
 
 

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from murmura.protocols.ids import PeerID
+from murmura.protocols.loss_limits import Margin
 
 SIZE_RATIO_MAX: Final = 8.0
 """Honest updates of equal work differ by a factor of 2 or less."""
@@ -65,17 +66,6 @@ class Scale:
         """Tell whether a mean is clearly larger than our update. Averaging makes honest ones smaller."""
         allowance = max(1.0, statistics.median_high(work) / max(1.0, work[own]))
         return mean_size > _MEAN_RATIO_MAX * allowance * (self.own or self.recent or math.inf)
-
-
-@dataclass(frozen=True, slots=True)
-class Margin:
-    """How much a loss may rise."""
-
-    nats: float
-    share: float
-
-    def is_exceeded(self, before: float, after: float) -> bool:
-        return math.isfinite(before) and not after <= before * (1 + self.share) + self.nats
 
 
 SAME_DATA: Final = Margin(0.05, 0.02)

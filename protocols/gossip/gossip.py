@@ -155,7 +155,7 @@ class Gossip:
         )
         self._followed = 0
         """The neighbourhood version that the inbox was last updated to."""
-        self._pushes = Pushes(self.neighbourhood, layout)
+        self._pushes = Pushes(self.neighbourhood, layout, spec.link_share)
         self._inbox = Inbox(self._parts)
         self._joiner: Joiner | None = None
         self._epoch = epoch
@@ -476,7 +476,7 @@ class Gossip:
                 self._joiner = self._new_joiner(now_s, insist=True, trained_min=self._trained + 1)
                 return self._rewired(now_s)
             self._follow(self.team)
-        job = self._job() or self._final_job(now_s)
+        job = self._job(now_s) or self._final_job(now_s)
         if isinstance(job, TrainBatch):
             if now_s < self._batch_at_s:
                 return []  # rate-limited by `batch_every_s` or `lead_max`; a Tick follows
@@ -487,12 +487,13 @@ class Gossip:
         self._awaited = _ANSWER_TO[type(job)]
         return [job]
 
-    def _job(self) -> TakeSnapshot | AverageModels | TrainBatch | None:
+    def _job(self, now_s: float) -> TakeSnapshot | AverageModels | TrainBatch | None:
         if not self.finished:
             for part in range(self._parts):
                 if self._ready(part):
                     return self._average(part)
-        if self._since_snapshot >= self._spec.batches or (self.finished and self._since_snapshot):
+        is_due = self._since_snapshot >= self._spec.batches and self._pushes.has_room(now_s)
+        if is_due or (self.finished and self._since_snapshot):
             self._since_snapshot = 0
             return TakeSnapshot(self._sequence + 1)
         if self.finished or self.divergence.halted:

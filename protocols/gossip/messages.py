@@ -3,6 +3,8 @@
 | service | request, body | reply, body |
 |---|---|---|
 | `gossip` | Push, the part's parameters as one flat tensor | PushAnswer |
+| `gossip` | ReferenceWanted | ReferenceHeld, or a PushAnswer that refuses the push |
+| `gossip` | Difference, the encoded blocks as one uint8 tensor | PushAnswer |
 | `gossip` | OfferWanted | ModelOffer (the bytes are then fetched as a snapshot, by their root) |
 | `gossip` (cast) | Leaving, Report | |
 
@@ -21,6 +23,7 @@ from murmura.protocols.schema import Natural, Range, Size
 from murmura.protocols.untrusted import Tagged
 
 Digest = Annotated[bytes, Size(32, 32)]
+NAME_BYTES: Final = 8
 PARTS_MAX: Final = 100
 PartIndex = Annotated[int, Range(0, PARTS_MAX - 1)]
 
@@ -63,6 +66,31 @@ class PushAnswer:
     """The outcome of a push."""
 
     verdict: Verdict
+
+
+@dataclass(frozen=True, slots=True)
+class ReferenceWanted:
+    """Announces a compressed push."""
+
+    push: Push
+
+
+@dataclass(frozen=True, slots=True)
+class ReferenceHeld:
+    """Names the receiver's copy of that part of the sender's model; empty if it has none."""
+
+    name: Annotated[bytes, Size(0, NAME_BYTES)]
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """A compressed push."""
+
+    push: Push
+    base: Annotated[bytes, Size(0, NAME_BYTES)]
+    """The reference to add the body to; empty if the body is the whole part."""
+    name: Annotated[bytes, Size(NAME_BYTES, NAME_BYTES)]
+    """A random name for the result, which is the next reference."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,10 +139,23 @@ class Report:
     confirmed: bool
 
 
-Message: TypeAlias = Report | Push | PushAnswer | OfferWanted | ModelOffer | Leaving
+Message: TypeAlias = (
+    Push
+    | PushAnswer
+    | ReferenceWanted
+    | ReferenceHeld
+    | Difference
+    | OfferWanted
+    | ModelOffer
+    | Leaving
+    | Report
+)
 _TAGS: Final[dict[str, type[Message]]] = {
     "push": Push,
     "answer": PushAnswer,
+    "reference-wanted": ReferenceWanted,
+    "reference": ReferenceHeld,
+    "difference": Difference,
     "offer-wanted": OfferWanted,
     "offer": ModelOffer,
     "leaving": Leaving,

@@ -36,14 +36,19 @@ class PeerStatus:
 
 
 class Pushes:
-    """Tracks in-flight and pending pushes."""
+    """Tracks in-flight and pending pushes. For `link_share`, see `GossipSpec`."""
 
-    def __init__(self, neighbourhood: Neighbourhood, layout: ModelLayout) -> None:
+    def __init__(
+        self, neighbourhood: Neighbourhood, layout: ModelLayout, link_share: float = 0.0
+    ) -> None:
+        self._link_share = link_share
         self._neighbourhood = neighbourhood
         self._layout = layout
         self._calls: dict[int, PeerID] = {}
-        self._called: set[PeerID] = set()
-        """Peers with a push in flight, including former neighbours."""
+        self._called: dict[PeerID, float] = {}
+        """When each push in flight began, including those to former neighbours."""
+        self._rests_until_s: dict[PeerID, float] = {}
+        """When the last push to a neighbour will have taken only `link_share` of the time."""
         self._next_call = 0
 
     @property
@@ -55,6 +60,20 @@ class Pushes:
         """When the next pending push may be sent; in the past if one is due."""
         return min((neighbour.not_before_s for _, neighbour in self._owed()), default=math.inf)
 
+    def has_room(self, now_s: float) -> bool:
+        """Tell whether the link is ready for a new snapshot.
+
+        Half of the neighbours are enough, so that a slow one does not set the interval.
+        """
+        if not self._link_share:
+            return True
+        ready = [
+            peer not in self._called and now_s >= self._rests_until_s.get(peer, now_s)
+            for peer, neighbour in self._neighbourhood.current.items()
+            if not neighbour.finished
+        ]
+        return 2 * sum(ready) >= len(ready)
+
     def owe_all(self) -> None:
         """Note that there is a new snapshot."""
         for neighbour in self._neighbourhood.current.values():
@@ -62,15 +81,17 @@ class Pushes:
 
     def due(self, now_s: float, status: PeerStatus) -> list[PushModel]:
         """Send the newest snapshot to the neighbours with a pending push."""
-        return [
+        pushes = [
             self._push(peer, neighbour, status)
             for peer, neighbour in self._owed()
             if now_s >= neighbour.not_before_s
         ]
+        self._called |= {push.peer: now_s for push in pushes}
+        return pushes
 
     def answered(self, now_s: float, call: int, answer: PushAnswer) -> bool:
         """Record a reply. Return whether it belongs to a push in flight."""
-        peer = self._end(call)
+        peer = self._end(now_s, call)
         if peer is None:
             return False
         if answer.verdict == "draining":
@@ -88,7 +109,7 @@ class Pushes:
 
     def failed(self, now_s: float, call: int, *, busy: bool) -> bool:
         """Record a failure. Return whether it belongs to a push in flight."""
-        peer = self._end(call)
+        peer = self._end(now_s, call)
         if peer is None:
             return False
         if busy:
@@ -108,7 +129,6 @@ class Pushes:
         call = self._next_call
         self._next_call += 1
         self._calls[call] = peer
-        self._called.add(peer)
         neighbour.owed = False
         parts = len(self._layout.part_elements)
         part = neighbour.part % parts
@@ -123,8 +143,12 @@ class Pushes:
         )
         return PushModel(call, peer, push)
 
-    def _end(self, call: int) -> PeerID | None:
+    def _end(self, now_s: float, call: int) -> PeerID | None:
         peer = self._calls.pop(call, None)
-        if peer is not None:
-            self._called.discard(peer)
+        if peer is None:
+            return None
+        began_s = self._called.pop(peer, now_s)
+        if self._link_share:
+            self._rests_until_s = {p: s for p, s in self._rests_until_s.items() if s > now_s}
+            self._rests_until_s[peer] = began_s + (now_s - began_s) / self._link_share
         return peer

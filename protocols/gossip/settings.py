@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, ClassVar, Literal, TypeAlias
 
+from murmura.protocols.gossip.topology import degree_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.learning import check_learns
 from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
 from murmura.protocols.schema import Fraction, Range, SchemaError
+
+PushCodec: TypeAlias = Literal["exact", "int8", "e3m0"]
 
 
 @with_earlier_flags
@@ -17,7 +20,15 @@ from murmura.protocols.schema import Fraction, Range, SchemaError
 class GossipSpec:
     """Asynchronous gossip averaging with variance correction (arXiv:2404.04616)."""
 
-    ADDED: ClassVar[tuple[str, ...]] = ("recipe", "one_model", "lead_max", "same_start")
+    ADDED: ClassVar[tuple[str, ...]] = (
+        "codec",
+        "link_share",
+        "screen",
+        "recipe",
+        "one_model",
+        "lead_max",
+        "same_start",
+    )
     TRAITS: ClassVar[ModeTraits] = ModeTraits(
         lacks={
             Feature.UPLOAD: "it has no outer method",
@@ -53,6 +64,18 @@ class GossipSpec:
     """After this many batches, average with any models received, without waiting for stragglers."""
     push_share: Annotated[float, Range(0.01, 1.0)] = 1.0
     """Fraction of the tensors in each push, in rotation. 0.25 uses a quarter of the bandwidth."""
+    codec: PushCodec = "exact"
+    """`exact` pushes whole models. `int8` and `e3m0` push the change since the last push, in 8 or 4
+    bits per parameter.
+    """
+    link_share: Annotated[float, Range(0.0, 1.0)] = 0.0
+    """Train more than `batches` between pushes if they would take over this fraction of the time;
+    0 disables this.
+    """
+    screen: bool = False
+    """Test each received model's distance and its loss on the peer's own data, and refuse harmful
+    ones. This replaces `variance_factor` and `clip`, and works from three members.
+    """
     variance_factor: Annotated[float, Range(0.0, 1e6)] = 4.0
     """Reject a model if a tensor's variance is off the median by more than this factor; 0 disables
     the check. The default rejected 0.5% of honest models in the first ten rounds on Dirichlet(0.5)
@@ -83,6 +106,8 @@ class GossipSpec:
             raise SchemaError("gossip.one_model", "is not available to scripts")
         if self.recipe and (run.has_own_data or not run.data.is_ordered):
             raise SchemaError("gossip.recipe", "needs shared data, as `murmura new` describes it")
+        if self.compresses and run.model.dtype != "float32":
+            raise SchemaError("gossip.codec", 'must be "exact" unless the model is float32')
 
     batch_every_s: Annotated[float, Range(0.0, 3600.0)] = 0.0
     """Minimum interval between batches, which evens out fast and slow machines."""
@@ -107,6 +132,14 @@ class GossipSpec:
     def parts(self) -> int:
         """The number of pushes needed to send a whole model."""
         return max(1, round(1 / self.push_share))
+
+    @property
+    def compresses(self) -> bool:
+        return self.codec != "exact"
+
+    def neighbours_among(self, peers: int) -> int:
+        """Return the most neighbours that one of this many peers has."""
+        return degree_of(self.neighbours, degree=self.degree, peers=peers)
 
     def enough(self, live_neighbours: int) -> int:
         """How many models fill the buffer."""

@@ -101,6 +101,12 @@ class Topology:
         return hashlib.blake2b(text + peer, digest_size=16).digest()
 
 
+def degree_of(kind: Kind, *, degree: int, peers: int) -> int:
+    """Return the most neighbours that one of this many peers has."""
+    most = {"random": degree, "ring": 2, "exponential": 2 * len(_powers(peers)), "full": FULL_MAX}
+    return min(most[kind], peers - 1)
+
+
 def _mixed(a: bytes, b: bytes) -> int:
     return int.from_bytes(a, "big") ^ int.from_bytes(b, "big")
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 
-from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.gossip.settings import GossipSpec, PushCodec
 from murmura.protocols.moe.uid import DIMENSIONS_MAX, ExpertUID, Grid
 from murmura.protocols.run import ByteTransformerSpec, RunSpec, ScriptExpertsSpec
 from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
@@ -45,6 +45,7 @@ class MoeSpec:
         },
     )
     ADDED: ClassVar[tuple[str, ...]] = (
+        "trunk_codec",
         "router",
         "compete_share",
         "compete_challengers",
@@ -116,6 +117,10 @@ class MoeSpec:
     """Interval between DHT lookups."""
     average_every: Annotated[int, Range(1, 1 << 20)] = 4
     """Batches between averages of the trunk: attention, gates, embedding and output head."""
+    trunk_codec: PushCodec = "exact"
+    """As `gossip.codec`. A compressed trunk goes to at most 8 neighbours, and less often than
+    `average_every` if the link is too slow.
+    """
     average_share: Fraction = 0.25
     """Weight of the peer's own trunk in that average."""
     batch_every_s: Annotated[float, Range(0.0, 3600.0)] = 0.0
@@ -136,6 +141,8 @@ class MoeSpec:
             raise SchemaError("model.kind", "a moe run trains a byte-transformer on text")
         if run.model.link is not None:
             raise SchemaError("model.link", "applies only to pipelines")
+        if self.trunk_codec != "exact" and run.model.dtype != "float32":
+            raise SchemaError("moe.trunk_codec", 'must be "exact" unless the model is float32')
         if run.model.layers * math.prod(self.grid) > EXPERTS_MAX:
             raise SchemaError("moe.grid", f"a run can have at most {EXPERTS_MAX} experts in total")
 
@@ -149,11 +156,14 @@ class MoeSpec:
             yield from grid.uids()
 
     def averaging(self) -> GossipSpec:
-        """Return the gossip settings for the trunk: plain all-to-all averaging from a common start."""
+        """Return the gossip settings for the trunk: plain averaging from a common start."""
+        is_exact = self.trunk_codec == "exact"
         return GossipSpec(
-            neighbours="full",
+            neighbours="full" if is_exact else "random",
+            codec=self.trunk_codec,
+            link_share=0.0 if is_exact else 0.5,
             correct=False,
-            clip=False,
+            screen=True,
             variance_factor=0.0,
             own_share=self.average_share,
             batches=self.average_every,

@@ -34,6 +34,11 @@ class Quota:
         """
         return math.sqrt(max(1.0, self.samples / self.training.steps) / self.training.batch)
 
+    @property
+    def step_share(self) -> float:
+        """The share of the steps that have samples."""
+        return min(1.0, self.samples / self.training.steps)
+
     def positions(self, step: int, steps: int = 1) -> range:
         """Return the samples of some steps in the member's shuffled order. There may be none."""
         start, end = (-(-at * self.samples // self.training.steps) for at in (step, step + steps))

@@ -61,7 +61,7 @@ class Averaging:
     """The result of one averaging step."""
 
     refused: tuple[int, ...]
-    """Rows of `received` left out for their variance."""
+    """Rows of `received` that were left out."""
     scales: tuple[float, ...]
     """Scale factor per tensor; 1 if uncorrected. Approaches 1 as the models converge."""
     finite: bool
@@ -98,6 +98,7 @@ def average_(
     spec: GossipSpec,
     *,
     base: Tensor | None = None,
+    weights: Sequence[float] | None = None,
 ) -> Averaging:
     """Average the received models into our own, in place.
 
@@ -112,18 +113,23 @@ def average_(
         next push does not count the first twice. None uses `own` itself, as in the paper.
       received: k >= 1 finite models like `own`, from distinct senders other than this peer.
       received_moments: The moments of each received model.
+      weights: A screen's factor for each received model, in place of the variance check and the
+        clipping here. 0 refuses a model, and less than 1 clips it.
     """
     if not received or len(received) != len(received_moments):
         raise LocalProtocolError("averaging takes at least one model, and the moments of each")
     own_variances = moments(own if base is None else base, table).variances
     variances = [moment.variances for moment in received_moments]
-    refused = refused_rows(own_variances, variances, table, factor=spec.variance_factor)
+    if weights is None:
+        refused = refused_rows(own_variances, variances, table, factor=spec.variance_factor)
+    else:
+        refused = tuple(row for row, weight in enumerate(weights) if not weight)
     if len(refused) == len(received):
         return Averaging(refused, (1.0,) * len(table.bounds), finite=True)
     if base is None:
-        return _average_(own, received, own_variances, variances, refused, table, spec)
+        return _average_(own, received, own_variances, variances, refused, weights, table, spec)
     own -= base  # holds the update in the meantime
-    done = _average_(base, received, own_variances, variances, refused, table, spec)
+    done = _average_(base, received, own_variances, variances, refused, weights, table, spec)
     for (start, end), scale in zip(table.bounds, done.scales, strict=True):
         torch.add(base[start:end], own[start:end], alpha=1.0 / scale, out=own[start:end])
     return done
@@ -135,21 +141,38 @@ def _average_(
     own_variances: Sequence[float],
     variances: Sequence[Sequence[float]],
     refused: tuple[int, ...],
+    screened: Sequence[float] | None,
     table: Table,
     spec: GossipSpec,
 ) -> Averaging:
     kept = [row for row in range(len(received)) if row not in refused]
     models = [received[row] for row in kept]
-    weights = clip_weights(own, models) if spec.clip else [1.0] * len(models)
-    share = (1.0 - spec.own_share) / len(models)
+    if screened is None:
+        weights = clip_weights(own, models) if spec.clip else [1.0] * len(models)
+        counted = [variances[row] for row in kept]
+    else:
+        weights = [screened[row] for row in kept]
+        # A clipped model's variance would undo the clipping.
+        counted = [variances[row] for row in kept if screened[row] == 1] or [own_variances]
+    share = _share(spec, kept=len(kept), received=len(received))
     _mix_(own, models, [share * weight for weight in weights])
     mixed = moments(own, table)
     scales = [1.0] * len(table.bounds)
     if spec.correct:
-        targets = target_variances(own_variances, [variances[row] for row in kept], spec)
+        targets = target_variances(own_variances, counted, spec)
         scales = [scale_of(t, v) for t, v in zip(targets, mixed.variances, strict=True)]
         _rescale_(own, table, mixed.means, scales)
     return Averaging(refused, tuple(scales), finite=mixed.finite and math.isfinite(sum(scales)))
+
+
+def _share(spec: GossipSpec, *, kept: int, received: int) -> float:
+    """Return the weight of each kept model. With a screen, ours gains from a refusal too."""
+    if spec.recipe:
+        return 1.0 / (kept + 1)
+    if not spec.screen:
+        return (1.0 - spec.own_share) / kept
+    share = (1.0 - spec.own_share) / received
+    return share / (spec.own_share + kept * share)
 
 
 def refused_rows(
@@ -187,7 +210,7 @@ def clip_weights(own: Tensor, models: Sequence[Tensor]) -> list[float]:
 
     Self-centred clipping (He, Karimireddy, Jaggi 2022, arXiv:2202.01545) with an adaptive radius.
     """
-    lengths = [_distance(own, model) for model in models]
+    lengths = [distance(own, model) for model in models]
     limit = statistics.median(lengths)
     return [1.0 if length <= limit else limit / length for length in lengths]
 
@@ -249,7 +272,8 @@ def _squares_around(tensor: Tensor, mean: float, scratch: Tensor) -> float:
     return total
 
 
-def _distance(a: Tensor, b: Tensor) -> float:
+def distance(a: Tensor, b: Tensor) -> float:
+    """Return the Euclidean distance of two vectors, without allocating a third."""
     scratch = torch.empty(min(_BLOCK, a.numel()), dtype=a.dtype)
     total = 0.0
     for start in range(0, a.numel(), _BLOCK):

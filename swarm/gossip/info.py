@@ -6,10 +6,10 @@ from typing import Final
 
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import RunSpec
+from murmura.swarm.gossip.forecast import forecast
 from murmura.swarm.gossip.load import load
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, UnusedSettings
 from murmura.swarm.units import Unit
-from murmura.swarm.whole_model.forecast import forecast
 from murmura.swarm.whole_model.info import DEVICE_METRICS, check_data, check_node_options
 
 MODE: Final = "gossip"
@@ -23,6 +23,8 @@ def _unused_settings(run: RunSpec) -> UnusedSettings:
         yield "gossip", ("degree",), f'with neighbours = "{spec.neighbours}"'
     if spec.recipe:
         yield "gossip", ("own_share", "lead_max"), "with a recipe"
+    if spec.screen:
+        yield "gossip", ("variance_factor", "clip"), "with screen = true"
     if not spec.correct:
         yield "gossip", ("target",), "with correct = false"
 

@@ -64,7 +64,12 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             learner.load(tensors, trained=step)
 
         await self._begin_from_start(resources, learner.state, load, wanted=not resumed)
-        return Models(learner, self._spec)
+        return Models(
+            learner,
+            self._spec,
+            same_data=self._run.data.is_common_text,
+            step_share=learner.quota.step_share if learner.quota else 1.0,
+        )
 
     async def _resume(self, learner: Learner, resources: Resources) -> bool:
         """Load the stored model, and return whether training continues from one."""
@@ -182,6 +187,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             "pushes_taken": sum(neighbour.sent for _, neighbour in neighbours),
             "models_taken": sum(neighbour.models for _, neighbour in neighbours),
             "models_refused": sum(neighbour.refused for _, neighbour in neighbours),
+            "suspects": models.screen.suspects(),
             "rollbacks": self._rollbacks,
             "scale_median": round(statistics.median(scales), 4) if scales else None,
             "scale_max": round(max(scales), 4) if scales else None,

@@ -5,7 +5,7 @@ Tensor operations run on the compute thread, or on the codec thread for received
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -19,6 +19,7 @@ from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.ids import PeerID
 from murmura.swarm.gossip.arithmetic import Averaging, Moments, average_, moments
 from murmura.swarm.gossip.info import MODEL
+from murmura.swarm.gossip.screen import Screen
 from murmura.swarm.gossip.table import Table
 from murmura.swarm.hosting import spool
 from murmura.swarm.learner.model import LocalModel
@@ -40,9 +41,19 @@ class Received:
 
 
 class Models:
-    """The tensor store. Each method that computes documents the thread it must run on."""
+    """The tensor store. Each method that computes documents the thread it must run on.
 
-    def __init__(self, learner: LocalModel, spec: GossipSpec) -> None:
+    See `Screen` for `same_data` and `step_share`.
+    """
+
+    def __init__(
+        self,
+        learner: LocalModel,
+        spec: GossipSpec,
+        *,
+        same_data: bool = False,
+        step_share: float = 1.0,
+    ) -> None:
         self.learner = learner
         self.spec = spec
         self.training_seconds = 0.0
@@ -51,6 +62,9 @@ class Models:
         self.parts = self.table.parts(spec.parts)
         dtype = str(learner.flat.dtype).removeprefix("torch.")
         self.layout: ModelLayout = self.table.layout(dtype=dtype, parts=spec.parts)
+        self.screen = Screen(
+            learner.evaluator, self.parts, same_data=same_data, step_share=step_share
+        )
         self.received: dict[int, Received] = {}
         self._snapshots: dict[int, Tensor] = {}
         """By sequence: the newest, and those that pushes still read."""
@@ -68,11 +82,20 @@ class Models:
         copied = spool.clone(self.learner.flat, None)
         if not moments(copied, self.table).finite:
             return None
+        if self.spec.screen:
+            self.screen.note_update(self._base, copied)
         self._base.copy_(copied)
         return copied
 
-    def average(self, part: int, models: Sequence[Received]) -> Averaging:
-        """Average these models into a part of ours."""
+    def average(
+        self, part: int, models: Sequence[Received], neighbours: Collection[PeerID] = ()
+    ) -> Averaging:
+        """Average these models into a part of ours. The screen compares them with `neighbours`."""
+        weights = None
+        if self.spec.screen:
+            pushed = self._base if self._good is None else self._good
+            vectors = {model.peer: model.vector for model in models}
+            weights = self.screen.weights(pushed, part, vectors, neighbours)
         table = self.parts[part]
         own = self.learner.flat[table.start : table.end]
         on_cpu = own if own.device.type == "cpu" else own.cpu()
@@ -83,7 +106,10 @@ class Models:
             table,
             self.spec,
             base=self._base[table.start : table.end],
+            weights=weights,
         )
+        for model in models:
+            spool.release(model.vector)
         if on_cpu is not own:
             own.copy_(on_cpu)
         return done
@@ -125,7 +151,9 @@ class Models:
 
     def measure(self, vector: Tensor, part: int | None) -> Moments:
         """Return the moments of a part, or of a whole model."""
-        return moments(vector, self.table if part is None else self.parts[part])
+        measured = moments(vector, self.table if part is None else self.parts[part])
+        spool.release(vector)
+        return measured
 
     def hashed(self, vector: Tensor, sequence: int, folder: Path | None = None) -> Snapshot:
         """Return a fetchable snapshot: the model's named tensors and their hashes."""

@@ -56,10 +56,12 @@ from murmura.protocols.gossip.events import (
 from murmura.protocols.gossip.gossip import Gossip
 from murmura.protocols.gossip.joining import offer_wait_s
 from murmura.protocols.gossip.messages import (
+    Difference,
     Leaving,
     ModelOffer,
     OfferWanted,
     Push,
+    ReferenceWanted,
     Report,
     decode_message_untrusted,
     encode_message,
@@ -74,6 +76,7 @@ from murmura.swarm.calls import (
 )
 from murmura.swarm.calls.endpoints import SHORT, Endpoint
 from murmura.swarm.gossip.arithmetic import Averaging
+from murmura.swarm.gossip.differences import DifferenceCodec
 from murmura.swarm.gossip.final import FinalModel
 from murmura.swarm.gossip.info import MODE, MODEL
 from murmura.swarm.gossip.models import Models
@@ -166,9 +169,23 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             self._credits = Credits(context.contributions, work.tally, batch=run.training.batch)
         self.divergence = self.core.divergence
         self._handles = itertools.count(1)
-        self._sender = Sender(run, models, ask=self._ask, feed=self._driver.feed)
+        differences = DifferenceCodec.of(models.spec, models.table.elements, context.folder)
+        self._sender = Sender(
+            run,
+            models,
+            self.core.neighbourhood,
+            resources.codec,
+            differences=differences,
+            ask=self._ask,
+            feed=self._driver.feed,
+        )
         self._receiver = Receiver(
-            self.core, models, resources.codec, handles=self._handles, feed=self._driver.feed
+            self.core,
+            models,
+            resources.codec,
+            differences=differences,
+            handles=self._handles,
+            feed=self._driver.feed,
         )
         self.snapshots = Snapshots(
             lambda name: None, resources.compute, resources.codec, kept=self._final.served
@@ -355,7 +372,10 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         if doubtful:
             await self._keep_if_further(part, [m for peer, m in received if peer in doubtful])
         done = await self._compute.run_own(
-            self._models.average, part, [model for _, model in received]
+            self._models.average,
+            part,
+            [model for _, model in received],
+            tuple(self.core.neighbourhood.current),
         )
         self._hooks.averaged(done)
         refused = tuple(received[row][0] for row in done.refused)
@@ -405,7 +425,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         """Handle one call or cast to the `gossip` service."""
         message = decode_message_untrusted(incoming.message)
         match message:
-            case Push():
+            case Push() | ReferenceWanted() | Difference():
                 return Answer(encode_message(await self._receiver.take(incoming, message)))
             case OfferWanted():
                 incoming.timeout.deadline += self._offer_s

@@ -65,8 +65,13 @@ def blocks(tensor: Tensor) -> Iterator[Tensor]:
 
 def empty(elements: int, dtype: torch.dtype, folder: Path | None) -> Tensor:
     """Return an uninitialized vector: in a file in `folder` if it is large and fits there."""
+    return in_file(elements, dtype, folder if is_large(elements * dtype.itemsize) else None)
+
+
+def in_file(elements: int, dtype: torch.dtype, folder: Path | None) -> Tensor:
+    """Like `empty`, for a vector of any size."""
     byte_count = elements * dtype.itemsize
-    if folder is not None and is_large(byte_count):
+    if folder is not None:
         try:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             with tempfile.TemporaryFile(dir=folder) as file:

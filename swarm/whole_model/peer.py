@@ -166,7 +166,7 @@ class WholeModelPeer(Generic[EventT, EffectT]):
         self,
         peer: PeerID,
         message: Any,
-        kind: type[MessageT],
+        kind: type[MessageT] | tuple[type[MessageT], ...],
         tensors: Sequence[WireTensor] = (),
         *,
         deadline_s: float,
@@ -184,7 +184,8 @@ class WholeModelPeer(Generic[EventT, EffectT]):
         with self._caller.guard.blaming(peer):
             said = self.decode_untrusted(answer.message)
             if not isinstance(said, kind):
+                wanted = kind[0] if isinstance(kind, tuple) else kind
                 raise RemoteProtocolError(
-                    f"answered with a {type(said).__name__}, not a {kind.__name__}"
+                    f"answered with a {type(said).__name__}, not a {wanted.__name__}"
                 )
         return said

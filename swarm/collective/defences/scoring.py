@@ -15,7 +15,8 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from murmura.protocols.collective.scores import CONTEST_BATCHES, OTHER_DATA, SAME_DATA, Margin
+from murmura.protocols.collective.scores import CONTEST_BATCHES, OTHER_DATA, SAME_DATA
+from murmura.protocols.loss_limits import Margin
 from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.methods.base import OuterMethod
 from murmura.swarm.hosting import spool

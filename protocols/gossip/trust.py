@@ -1,0 +1,142 @@
+"""Decides which neighbours' models are averaged. README.md explains the tests.
+
+A model is compared with ours and with the usual neighbour's, which is the lower median of every
+neighbour's latest result. One bad neighbour of two cannot raise that, even if its model arrives
+alone. If most neighbours differ from us, we are the exception, and follow them.
+"""
+
+from __future__ import annotations
+
+import statistics
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from murmura.protocols.ids import PeerID
+from murmura.protocols.loss_limits import Margin
+
+SAME_DATA: Final = Margin(0.03, 0.01)
+OTHER_DATA: Final = Margin(0.5, 0.15)
+"""A member with Python code raised a byte model's loss on English by 0.2, and the reverse by 0.6."""
+_RADIUS: Final = 3.0
+"""Honest models are 1 to 2 updates apart."""
+_SIZE_RATIO_MAX: Final = 16.0
+_USUAL_RISES: Final = 1.5
+_FORGOTTEN_MAX: Final = 0.5
+_FAULT_DOUBT: Final = 3
+_DOUBT_MAX: Final = 24
+_TEST_EVERY: Final = 4
+"""After this many good models, a neighbour's loss is tested only for one in this many."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Finding:
+    """A received model, relative to ours. The default is a model like ours."""
+
+    distance: float = 0.0
+    """In lengths of our own recent updates."""
+    size: float = 1.0
+    """The ratio of the norms."""
+    has_loss: bool = False
+    rise: float = 0.0
+    """Of the loss on our data, in nats."""
+    forgotten: float = 0.0
+    """The share that it lacks of our model's preference for true labels over shuffled ones."""
+
+
+@dataclass(frozen=True, slots=True)
+class OwnLoss:
+    """Our loss on the tested samples, and how much it falls between two pushes."""
+
+    loss: float = 0.0
+    progress: float = 0.0
+
+
+@dataclass(slots=True)
+class _Record:
+    latest: Finding = field(default_factory=Finding)
+    tested: Finding = field(default_factory=Finding)
+    """The latest that has a loss."""
+    doubt: int = 0
+    """A fault adds `_FAULT_DOUBT`, and a good model takes one off."""
+    passed: int = 0
+    reason: str = ""
+
+
+class Trust:
+    """One peer's records of its neighbours. `same_data`: all members sample from the same text."""
+
+    def __init__(self, *, same_data: bool) -> None:
+        self._same_data = same_data
+        self._margin = SAME_DATA if same_data else OTHER_DATA
+        self._records: dict[PeerID, _Record] = {}
+        self.refused: Mapping[PeerID, str] = {}
+        """Why each neighbour with repeated faults is refused. Replaced, never modified."""
+
+    def needs_loss(self, peer: PeerID, found: Finding) -> bool:
+        """Tell whether a model's distance alone is not enough to judge it."""
+        record = self._records.get(peer, _Record())
+        is_due = record.passed < _TEST_EVERY or record.passed % _TEST_EVERY == 0
+        return is_due or record.doubt > 0 or found.distance > _RADIUS
+
+    def judge(
+        self, findings: Mapping[PeerID, Finding], own: OwnLoss, neighbours: Collection[PeerID]
+    ) -> list[float]:
+        """Return a factor for each model's difference from ours: 1, less to clip it, or 0."""
+        peers = {*neighbours, *findings}
+        self._records = {peer: self._records.get(peer, _Record()) for peer in peers}
+        for peer, found in findings.items():
+            self._records[peer].latest = found
+            if found.has_loss:
+                self._records[peer].tested = found
+        usual = self._usual()
+        weights = [self._weigh(self._records[peer], usual, own) for peer in findings]
+        self.refused = {
+            peer: record.reason
+            for peer, record in sorted(self._records.items())
+            if record.doubt > _FAULT_DOUBT
+        }
+        return weights
+
+    def _usual(self) -> Finding:
+        records = self._records.values()
+        if len(records) < 2:
+            return Finding()
+        return Finding(
+            distance=statistics.median_low(r.latest.distance for r in records),
+            rise=max(0.0, statistics.median_low(r.tested.rise for r in records)),
+            forgotten=max(0.0, statistics.median_low(r.tested.forgotten for r in records)),
+        )
+
+    def _weigh(self, record: _Record, usual: Finding, own: OwnLoss) -> float:
+        found = record.latest
+        radius = _RADIUS * max(1.0, usual.distance)
+        is_better = SAME_DATA.is_exceeded(own.loss + found.rise, own.loss)
+        is_far = found.distance > radius
+        if reason := self._fault(found, usual, own, is_far=is_far):
+            record.reason = reason
+            record.doubt = min(_DOUBT_MAX, record.doubt + _FAULT_DOUBT)
+            return 0.0
+        record.doubt = max(0, record.doubt - 1)
+        record.passed += 1
+        if record.doubt >= _FAULT_DOUBT:
+            return 0.0
+        return radius / found.distance if is_far and not is_better else 1.0
+
+    def _fault(self, found: Finding, usual: Finding, own: OwnLoss, *, is_far: bool) -> str:
+        has_our_size = 1 / _SIZE_RATIO_MAX <= found.size <= _SIZE_RATIO_MAX
+        if not has_our_size and found.distance > _RADIUS * usual.distance:
+            return f"its weights are far too {'small' if found.size < 1 else 'large'}"
+        if len(self._records) < 2 and not self._same_data:
+            return ""  # nobody shows what other data does to our loss
+        loss = own.loss + found.rise
+        expected = own.loss + own.progress + _USUAL_RISES * usual.rise
+        if self._margin.is_exceeded(expected, loss):
+            return "its model raises the loss"
+        if not SAME_DATA.is_exceeded(expected, loss):
+            return ""
+        if is_far:
+            return "its model is far from the others"
+        if 1 - found.forgotten < (1 - _FORGOTTEN_MAX) * (1 - usual.forgotten):
+            return "its model seems to learn wrong labels"
+        return ""

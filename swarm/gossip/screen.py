@@ -1,0 +1,162 @@
+"""Measures received models for `protocols.gossip.trust`. Runs on the compute thread."""
+
+from __future__ import annotations
+
+import logging
+import math
+import weakref
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from torch import Tensor
+
+from murmura.protocols.gossip.trust import SAME_DATA, Finding, OwnLoss, Trust
+from murmura.protocols.ids import PeerID
+from murmura.swarm.data.sequences import IGNORED
+from murmura.swarm.gossip.arithmetic import distance
+from murmura.swarm.gossip.table import Table
+from murmura.swarm.hosting import finite, spool
+from murmura.swarm.learner.batch import Batch
+from murmura.swarm.learner.model import Evaluator
+
+log = logging.getLogger(__name__)
+
+_UPDATE_DECAY: Final = 0.9
+"""Earlier updates count too, because a neighbour may be at an earlier point of the schedule."""
+_PROBE_ROWS_MIN: Final = 4
+_PROBE_TARGETS: Final = 1024
+_PROBE_TESTS: Final = 8
+"""A probe is reused for this many tests, which shows our own progress on it."""
+_FIRST_BATCH: Final = 1 << 20
+"""Far from the batches that were just trained, which favour our model."""
+_PREFERENCE_MIN: Final = 0.5
+"""In nats. A model that has learned less cannot show that another has forgotten it."""
+
+
+class Screen:
+    """Tests models by their distance, and with an evaluator by their loss.
+
+    Args:
+      same_data: all members sample from the same text.
+      step_share: the share of its steps that this peer trains, if it has too little data for all.
+    """
+
+    def __init__(
+        self,
+        evaluator: Evaluator | None,
+        parts: Sequence[Table],
+        *,
+        same_data: bool,
+        step_share: float,
+    ) -> None:
+        self._evaluator = evaluator
+        self._parts = parts
+        self._same_data = same_data
+        self._step_share = step_share
+        self._trust = Trust(same_data=same_data)
+        self._updates = [0.0] * len(parts)
+        """The length of our recent updates of each part."""
+        self._probe: Batch | None = None
+        self._tests = 0
+        self._tested: weakref.ref[Tensor] | None = None
+        self._untested = 0
+        """Our snapshots since that one."""
+        self._own = OwnLoss()
+
+    @property
+    def refused(self) -> Mapping[PeerID, str]:
+        """As `Trust.refused`. Any thread may read it."""
+        return self._trust.refused
+
+    def suspects(self) -> list[dict[str, str]]:
+        """Return `refused` as rows of the status."""
+        return [{"peer_id": str(peer), "reason": reason} for peer, reason in self.refused.items()]
+
+    def note_update(self, before: Tensor, after: Tensor) -> None:
+        """Record how far training has moved our model (n,) since the last snapshot."""
+        self._untested += 1
+        for part, table in enumerate(self._parts):
+            length = distance(before[table.start : table.end], after[table.start : table.end])
+            if length:
+                self._updates[part] = max(length, _UPDATE_DECAY * self._updates[part])
+
+    def weights(
+        self,
+        own: Tensor,
+        part: int,
+        models: Mapping[PeerID, Tensor],
+        neighbours: Collection[PeerID],
+    ) -> list[float]:
+        """Return `Trust.judge` of received parts. `own` is our whole model (n,) as last pushed."""
+        table = self._parts[part]
+        ours = own[table.start : table.end]
+        norm = finite.norm(ours)
+        update = self._updates[part] * len(self._parts) / self._step_share or norm or 1.0
+        findings = {}
+        for peer, model in models.items():
+            size = finite.norm(model) / norm if norm else 1.0
+            found = Finding(distance=distance(ours, model) / update, size=size)
+            if self._evaluator and self._trust.needs_loss(peer, found):
+                probe = self._test_own(self._evaluator, own)
+                whole = _with_part(own, table, model)
+                found = self._with_losses(found, probe, own=own, other=whole)
+            findings[peer] = found
+            spool.release(model)
+        known = self.refused
+        weights = self._trust.judge(findings, self._own, neighbours)
+        for peer in self.refused.keys() - known.keys():
+            log.warning("refusing a member's models: peer=%s reason=%s", peer, self.refused[peer])
+        return weights
+
+    def _test_own(self, evaluator: Evaluator, own: Tensor) -> Batch:
+        """Update our loss, and return the probe on which it was computed."""
+        if self._probe and self._tested and self._tested() is own:
+            return self._probe
+        if self._probe is None or self._tests % _PROBE_TESTS == 0:
+            batch = evaluator.batches(_FIRST_BATCH + self._tests)
+            rows = max(_PROBE_ROWS_MIN, _PROBE_TARGETS // batch.y[0].numel())
+            self._probe = replace(batch, x=batch.x[:rows], y=batch.y[:rows])
+            self._own = OwnLoss(self._loss(own, self._probe), self._own.progress)
+        else:
+            loss = self._loss(own, self._probe)
+            self._own = OwnLoss(loss, max(0.0, self._own.loss - loss) / max(1, self._untested))
+        self._tests += 1
+        self._tested = weakref.ref(own)
+        self._untested = 0
+        return self._probe
+
+    def _with_losses(self, found: Finding, probe: Batch, *, own: Tensor, other: Tensor) -> Finding:
+        if math.isinf(own_loss := self._own.loss):
+            return found
+        loss = self._loss(other, probe)
+        found = replace(found, has_loss=True, rise=loss - own_loss)
+        is_other_text = not self._same_data and probe.y.dim() == 2
+        if not (is_other_text and SAME_DATA.is_exceeded(own_loss, loss) and math.isfinite(loss)):
+            return found
+        shuffled = _with_wrong_labels(probe)
+        preference = self._loss(own, shuffled) - own_loss
+        lost = preference - (self._loss(other, shuffled) - loss)
+        return replace(found, forgotten=lost / max(preference, _PREFERENCE_MIN))
+
+    def _loss(self, vector: Tensor, batch: Batch) -> float:
+        assert self._evaluator is not None
+        loss = self._evaluator.score(vector, batch)
+        return loss if math.isfinite(loss) else math.inf
+
+
+def _with_part(own: Tensor, table: Table, part: Tensor) -> Tensor:
+    if len(part) == len(own):
+        return part
+    whole = spool.clone(own, None)
+    whole[table.start : table.end] = part
+    return whole
+
+
+def _with_wrong_labels(batch: Batch) -> Batch:
+    """Reverse the order of a text's targets. The first column may hold a weight, so it stays."""
+    y = batch.y.clone()
+    targets = y[:, 1:]
+    is_learned = targets.long() != IGNORED
+    targets[is_learned] = targets[is_learned].flip(0)
+    return replace(batch, y=y)
