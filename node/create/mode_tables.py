@@ -116,6 +116,7 @@ def _divided_steps(work: Work, *, pretrained: bool) -> Table:
             _recipe(pretrained=pretrained), "members divide the steps and the data"
         ),
         "batches": Commented(batches, "steps between exchanges"),
+        "buffer_share": Commented(0.01, "each model is averaged as it arrives"),
         "same_start": Commented(True, "all members start from the same weights"),
     }
 

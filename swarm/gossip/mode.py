@@ -16,7 +16,6 @@ from torch import Tensor
 
 from murmura.protocols.founding import MODEL_HOLDER
 from murmura.protocols.gossip.settings import GossipSpec
-from murmura.protocols.gossip.team.team import Team
 from murmura.protocols.shown import counted
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.gossip.arithmetic import Averaging
@@ -108,8 +107,8 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         )
 
     def _result(self, model: Models) -> tuple[str, Tensor]:
-        if self._team:
-            return self._team.agreement.root.hex(), model.learner.flat
+        if self._peer is not None and (team := self._peer.core.team):
+            return team.agreement.root.hex(), model.learner.flat
         return f"after {self._averages} averages", model.learner.flat
 
     async def _stepped(self, resources: Resources) -> None:
@@ -219,10 +218,6 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         return () if models is None else (self._own.part(models.learner, note),)
 
     @property
-    def _team(self) -> Team | None:
-        return self._peer.core.team if self._peer is not None else None
-
-    @property
     def _confirmed(self) -> bool:
         return self._peer is not None and self._peer.confirmed
 
@@ -241,7 +236,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         vectors = [await peer.on_model(models.copy)]
         if vectors[0] is None:
             raise ExportRefusedError("this peer's model is currently not finite")
-        if options.get("consensus") and not (self._team and peer.finished):
+        if options.get("consensus") and not (self._spec.one_model and peer.finished):
             for who, _ in peer.core.neighbourhood.in_order():
                 vectors.append(await peer.fetch_newest(who))
         found = [vector for vector in vectors if vector is not None]
