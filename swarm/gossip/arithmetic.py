@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import math
 import statistics
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -99,6 +99,7 @@ def average_(
     *,
     base: Tensor | None = None,
     weights: Sequence[float] | None = None,
+    work: Sequence[float] = (),
 ) -> Averaging:
     """Average the received models into our own, in place.
 
@@ -115,6 +116,7 @@ def average_(
       received_moments: The moments of each received model.
       weights: A screen's factor for each received model, in place of the variance check and the
         clipping here. 0 refuses a model, and less than 1 clips it.
+      work: The weight of each received model relative to ours, in place of `own_share`.
     """
     if not received or len(received) != len(received_moments):
         raise LocalProtocolError("averaging takes at least one model, and the moments of each")
@@ -126,10 +128,11 @@ def average_(
         refused = tuple(row for row, weight in enumerate(weights) if not weight)
     if len(refused) == len(received):
         return Averaging(refused, (1.0,) * len(table.bounds), finite=True)
+    shares = _shares(spec, len(received), refused, work)
     if base is None:
-        return _average_(own, received, own_variances, variances, refused, weights, table, spec)
+        return _average_(own, received, own_variances, variances, shares, weights, table, spec)
     own -= base  # holds the update in the meantime
-    done = _average_(base, received, own_variances, variances, refused, weights, table, spec)
+    done = _average_(base, received, own_variances, variances, shares, weights, table, spec)
     for (start, end), scale in zip(table.bounds, done.scales, strict=True):
         torch.add(base[start:end], own[start:end], alpha=1.0 / scale, out=own[start:end])
     return done
@@ -140,12 +143,13 @@ def _average_(
     received: Sequence[Tensor],
     own_variances: Sequence[float],
     variances: Sequence[Sequence[float]],
-    refused: tuple[int, ...],
+    shares: Mapping[int, float],
     screened: Sequence[float] | None,
     table: Table,
     spec: GossipSpec,
 ) -> Averaging:
-    kept = [row for row in range(len(received)) if row not in refused]
+    kept = list(shares)
+    refused = tuple(row for row in range(len(received)) if row not in shares)
     models = [received[row] for row in kept]
     if screened is None:
         weights = clip_weights(own, models) if spec.clip else [1.0] * len(models)
@@ -154,8 +158,7 @@ def _average_(
         weights = [screened[row] for row in kept]
         # A clipped model's variance would undo the clipping.
         counted = [variances[row] for row in kept if screened[row] == 1] or [own_variances]
-    share = _share(spec, kept=len(kept), received=len(received))
-    _mix_(own, models, [share * weight for weight in weights])
+    _mix_(own, models, [shares[row] * weight for row, weight in zip(kept, weights, strict=True)])
     mixed = moments(own, table)
     scales = [1.0] * len(table.bounds)
     if spec.correct:
@@ -165,10 +168,19 @@ def _average_(
     return Averaging(refused, tuple(scales), finite=mixed.finite and math.isfinite(sum(scales)))
 
 
+def _shares(
+    spec: GossipSpec, received: int, refused: Sequence[int], work: Sequence[float]
+) -> dict[int, float]:
+    """Return each kept row's share of the average."""
+    kept = [row for row in range(received) if row not in refused]
+    if not work:
+        return dict.fromkeys(kept, _share(spec, kept=len(kept), received=received))
+    total = 1.0 + math.fsum(work[row] for row in kept)
+    return {row: work[row] / total for row in kept}
+
+
 def _share(spec: GossipSpec, *, kept: int, received: int) -> float:
     """Return the weight of each kept model. With a screen, ours gains from a refusal too."""
-    if spec.recipe:
-        return 1.0 / (kept + 1)
     if not spec.screen:
         return (1.0 - spec.own_share) / kept
     share = (1.0 - spec.own_share) / received

@@ -88,7 +88,11 @@ class Models:
         return copied
 
     def average(
-        self, part: int, models: Sequence[Received], neighbours: Collection[PeerID] = ()
+        self,
+        part: int,
+        models: Sequence[Received],
+        neighbours: Collection[PeerID] = (),
+        work: Sequence[float] = (),
     ) -> Averaging:
         """Average these models into a part of ours. The screen compares them with `neighbours`."""
         weights = None
@@ -107,6 +111,7 @@ class Models:
             self.spec,
             base=self._base[table.start : table.end],
             weights=weights,
+            work=work,
         )
         for model in models:
             spool.release(model.vector)

@@ -246,9 +246,9 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
                 self._do_next(self._train, assignment)
             case TakeSnapshot(sequence):
                 self._do_next(self._take_snapshot, sequence)
-            case AverageModels(part, models, doubtful):
+            case AverageModels(_, models):
                 received = [(peer, self._models.received.pop(handle)) for peer, handle in models]
-                self._do_next(self._average, part, received, doubtful)
+                self._do_next(self._average, effect, received)
             case RollBack():
                 self._do_next(self._roll_back)
             case AdoptModel(handle, trained):
@@ -367,15 +367,17 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         )
 
     async def _average(
-        self, part: int, received: list[tuple[PeerID, ReceivedModel]], doubtful: tuple[PeerID, ...]
+        self, job: AverageModels, received: list[tuple[PeerID, ReceivedModel]]
     ) -> None:
-        if doubtful:
-            await self._keep_if_further(part, [m for peer, m in received if peer in doubtful])
+        part = job.part
+        if job.doubtful:
+            await self._keep_if_further(part, [m for peer, m in received if peer in job.doubtful])
         done = await self._compute.run_own(
             self._models.average,
             part,
             [model for _, model in received],
             tuple(self.core.neighbourhood.current),
+            job.weights,
         )
         self._hooks.averaged(done)
         refused = tuple(received[row][0] for row in done.refused)

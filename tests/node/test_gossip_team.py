@@ -22,6 +22,7 @@ def write_run(folder, **options):
     text = folder / "text.txt"
     lines = [f"{n} green bottles\n\n" for n in range(4000)]
     if options.get("shards"):
+        text = folder / "corpus"
         text.mkdir()
         for shard in range(4):
             write_rows(text / f"{shard}.jsonl", [{"text": line} for line in lines[shard::4]])
@@ -37,17 +38,18 @@ def write_run(folder, **options):
     )
     run = create_run_file(str(text), choices, lambda line: None)
     (folder / "run.toml").write_text(run.replace("[gossip]", "[gossip]\nbatch_every_s = 0.1"))
+    return str(text)
 
 
 @pytest.mark.parametrize("shards", [False, True])
 def test_members_divide_the_samples_and_are_credited_with_them(tmp_path, shards):
     model = write_family("smollm2", tmp_path / "model", num_hidden_layers=1) if shards else ""
-    write_run(tmp_path, model=str(model), shards=shards)
+    data = write_run(tmp_path, model=str(model), shards=shards)
 
     async def script(world):
         week = Week(world)
         for name in "abc":
-            await week.start(name)
+            await week.start(name, data=data)
         await week.finish()
         statuses = [service.status() for service in week.services.values()]
         samples = [status["samples_trained"] for status in statuses]

@@ -52,7 +52,7 @@ class Week:
         flags |= (
             {"run": str(folder / "run.toml")} if name == self._founder else {"join": self._invite}
         )
-        flags |= {"data": str(folder / "text.txt"), "checkpoint_every_steps": 8}
+        flags = {"data": str(folder / "text.txt"), "checkpoint_every_steps": 8} | flags
         await self.world.nursery.start(self._live, name, flags, paused)
 
     async def _live(self, name, flags, paused, task_status):
