@@ -1,0 +1,81 @@
+"""Which neighbours' models are averaged."""
+
+import math
+
+import pytest
+
+from murmura.protocols.gossip.trust import Finding, OwnLoss, Trust
+from tests.protocols.gossip.peers import peer
+
+SOUND = peer(1)
+OTHER = peer(2)
+
+
+def weight(trust, sender, *, neighbours=(SOUND, OTHER), progress=0.0, **found):
+    finding = Finding(**{"distance": 1.4, "has_loss": True} | found)
+    return trust.judge({sender: finding}, OwnLoss(2.0, progress), neighbours)[0]
+
+
+@pytest.mark.parametrize("same_data", [True, False])
+@pytest.mark.parametrize(
+    "fault",
+    [
+        {"size": 1e4, "distance": 1e6},
+        {"size": 0.0},
+        {"rise": 2.0},
+        {"rise": math.inf},
+        {"rise": 0.2, "distance": 10},
+        {"rise": 0.3, "forgotten": 0.7},
+    ],
+)
+def test_a_bad_model_is_refused_even_if_it_arrives_alone(same_data, fault):
+    trust = Trust(same_data=same_data)
+    assert weight(trust, OTHER, **fault) == 0
+    assert not trust.refused
+    assert weight(trust, OTHER, **fault) == 0
+    assert weight(trust, SOUND) == 1
+    assert list(trust.refused) == [OTHER]
+
+
+def test_other_data_may_raise_the_loss():
+    assert weight(Trust(same_data=False), OTHER, rise=0.6, forgotten=0.3) == 1
+    assert weight(Trust(same_data=True), OTHER, rise=0.6) == 0
+
+
+def test_a_model_may_be_one_push_behind():
+    assert weight(Trust(same_data=True), OTHER, rise=0.6, progress=0.6) == 1
+
+
+def test_a_far_model_is_clipped_unless_it_is_better():
+    assert weight(Trust(same_data=True), OTHER, distance=30) == pytest.approx(0.1)
+    assert weight(Trust(same_data=True), OTHER, distance=30, rise=-0.5) == 1
+
+
+def test_a_peer_that_differs_from_both_neighbours_follows_them():
+    trust = Trust(same_data=False)
+    weights = [weight(trust, sender, distance=50, rise=3.0) for sender in (SOUND, OTHER, SOUND)]
+    assert weights == [0, 1, 1]
+
+
+def test_two_members_with_different_data_approach_each_other():
+    assert weight(Trust(same_data=False), OTHER, neighbours=[OTHER], distance=6, rise=3.0) == 0.5
+
+
+def test_a_repaired_member_returns_after_a_while():
+    trust = Trust(same_data=True)
+    for _ in range(100):
+        weight(trust, OTHER, rise=1.0)
+    weights = [weight(trust, OTHER) for _ in range(24)]
+    assert not any(weights[:16])
+    assert weights[-1] == 1
+    assert not trust.refused
+
+
+def test_a_proven_neighbour_is_tested_less_often_unless_its_model_is_far():
+    trust = Trust(same_data=True)
+    tested = 0
+    for _ in range(40):
+        tested += trust.needs_loss(SOUND, Finding(distance=1.4))
+        assert trust.needs_loss(SOUND, Finding(distance=5))
+        weight(trust, SOUND)
+    assert 10 <= tested < 20
