@@ -133,7 +133,9 @@ def test_a_newcomer_catches_up_from_disk(monkeypatch: pytest.MonkeyPatch, tmp_pa
             joiner = await swarm.node(folder=tmp_path, train=False)
             await swarm.until(joiner.serving.is_set)
             await first.peer.come_to_rest()
-            await joiner.peer.come_to_rest()
+            # The joiner cannot come to rest if it has reduced a step that the first will not commit.
+            await swarm.until(lambda: joiner.peer.ledger.record == first.peer.ledger.record)
+            await joiner.peer.state.settled()
             assert swarm.parameters()  # compares the replicas
 
     virtual_time.run(main)
