@@ -91,6 +91,8 @@ class Difference:
     """The reference to add the body to; empty if the body is the whole part."""
     name: Annotated[bytes, Size(NAME_BYTES, NAME_BYTES)]
     """A random name for the result, which is the next reference."""
+    learns: bool = False
+    """The sender's test of its own training, if members have different data; see `trust`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,9 @@ from murmura.protocols.loss_limits import Margin
 SAME_DATA: Final = Margin(0.03, 0.01)
 OTHER_DATA: Final = Margin(0.5, 0.15)
 """A member with Python code raised a byte model's loss on English by 0.2, and the reverse by 0.6."""
+_LEARNS_OTHER_DATA: Final = Margin(2.0, 0.5)
+_PROBATION: Final = 8
+"""Good models before a very far one counts. Far too high a learning rate is better at first."""
 _RADIUS: Final = 3.0
 """Honest models are 1 to 2 updates apart."""
 _SIZE_RATIO_MAX: Final = 16.0
@@ -42,6 +45,10 @@ class Finding:
     """Of the loss on our data, in nats."""
     forgotten: float = 0.0
     """The share that it lacks of our model's preference for true labels over shuffled ones."""
+    learns: bool = False
+    """The sender says that it learns from its own data. Our data alone cannot tell a member with
+    a very different language from one with random labels.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +67,7 @@ class _Record:
     doubt: int = 0
     """A fault adds `_FAULT_DOUBT`, and a good model takes one off."""
     passed: int = 0
+    """Models since the last fault."""
     reason: str = ""
 
 
@@ -68,7 +76,6 @@ class Trust:
 
     def __init__(self, *, same_data: bool) -> None:
         self._same_data = same_data
-        self._margin = SAME_DATA if same_data else OTHER_DATA
         self._records: dict[PeerID, _Record] = {}
         self.refused: Mapping[PeerID, str] = {}
         """Why each neighbour with repeated faults is refused. Replaced, never modified."""
@@ -111,17 +118,23 @@ class Trust:
     def _weigh(self, record: _Record, usual: Finding, own: OwnLoss) -> float:
         found = record.latest
         radius = _RADIUS * max(1.0, usual.distance)
-        is_better = SAME_DATA.is_exceeded(own.loss + found.rise, own.loss)
         is_far = found.distance > radius
         if reason := self._fault(found, usual, own, is_far=is_far):
             record.reason = reason
+            record.passed = 0
             record.doubt = min(_DOUBT_MAX, record.doubt + _FAULT_DOUBT)
             return 0.0
         record.doubt = max(0, record.doubt - 1)
         record.passed += 1
         if record.doubt >= _FAULT_DOUBT:
             return 0.0
-        return radius / found.distance if is_far and not is_better else 1.0
+        if not is_far:
+            return 1.0
+        if record.passed < _PROBATION:
+            is_outvoted = len(self._records) > 1 and found.distance > 2 * radius
+            return 0.0 if is_outvoted else radius / found.distance
+        is_better = SAME_DATA.is_exceeded(own.loss + found.rise, own.loss)
+        return 1.0 if is_better else radius / found.distance
 
     def _fault(self, found: Finding, usual: Finding, own: OwnLoss, *, is_far: bool) -> str:
         has_our_size = 1 / _SIZE_RATIO_MAX <= found.size <= _SIZE_RATIO_MAX
@@ -131,12 +144,16 @@ class Trust:
             return ""  # nobody shows what other data does to our loss
         loss = own.loss + found.rise
         expected = own.loss + own.progress + _USUAL_RISES * usual.rise
-        if self._margin.is_exceeded(expected, loss):
+        if self._margin(found).is_exceeded(expected, loss):
             return "its model raises the loss"
-        if not SAME_DATA.is_exceeded(expected, loss):
-            return ""
-        if is_far:
+        if is_far and SAME_DATA.is_exceeded(expected, loss):
             return "its model is far from the others"
-        if 1 - found.forgotten < (1 - _FORGOTTEN_MAX) * (1 - usual.forgotten):
+        forgets = 1 - found.forgotten < (1 - _FORGOTTEN_MAX) * (1 - usual.forgotten)
+        if forgets and not found.learns:
             return "its model seems to learn wrong labels"
         return ""
+
+    def _margin(self, found: Finding) -> Margin:
+        if self._same_data:
+            return SAME_DATA
+        return _LEARNS_OTHER_DATA if found.learns else OTHER_DATA

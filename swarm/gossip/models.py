@@ -38,6 +38,8 @@ class Received:
     vector: Tensor
     moments: Moments
     push: Push | None = None
+    learns: bool = False
+    """See `Difference.learns`."""
 
 
 class Models:
@@ -99,7 +101,8 @@ class Models:
         if self.spec.screen:
             pushed = self._base if self._good is None else self._good
             vectors = {model.peer: model.vector for model in models}
-            weights = self.screen.weights(pushed, part, vectors, neighbours)
+            learning = [model.peer for model in models if model.learns]
+            weights = self.screen.weights(pushed, part, vectors, neighbours, learning=learning)
         table = self.parts[part]
         own = self.learner.flat[table.start : table.end]
         on_cpu = own if own.device.type == "cpu" else own.cpu()

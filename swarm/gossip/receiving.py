@@ -102,21 +102,23 @@ class Receiver:
         vector = await self._codec.run(
             differences.decode_untrusted, incoming.tensors, base.vector, elements
         )
-        answer = await self._judge(incoming.peer, push, vector)
+        answer = await self._judge(incoming.peer, push, vector, learns=message.learns)
         if answer.verdict not in ("bad", "non-finite"):
             self._references[key] = Reference(message.name, vector)
         neighbours = self._core.neighbourhood.current
         self._references = {k: held for k, held in self._references.items() if k[0] in neighbours}
         return answer
 
-    async def _judge(self, peer: PeerID, push: Push, vector: Tensor | None) -> PushAnswer:
+    async def _judge(
+        self, peer: PeerID, push: Push, vector: Tensor | None, *, learns: bool = False
+    ) -> PushAnswer:
         """Compute a part's moments, pass them to the core and return its verdict."""
         handle = next(self._handles)
         finite = True
         if vector is not None:
             measured = await self._codec.run(self._models.measure, vector, push.part)
             finite = measured.finite
-            self._models.received[handle] = Received(peer, vector, measured, push)
+            self._models.received[handle] = Received(peer, vector, measured, push, learns)
         answered = self._answers[handle] = trio.Event()
         try:
             self._feed(

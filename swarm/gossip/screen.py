@@ -30,6 +30,7 @@ _PROBE_TESTS: Final = 8
 """A probe is reused for this many tests, which shows our own progress on it."""
 _FIRST_BATCH: Final = 1 << 20
 """Far from the batches that were just trained, which favour our model."""
+_SELF_TEST_EVERY: Final = 4
 _PREFERENCE_MIN: Final = 0.5
 """In nats. A model that has learned less cannot show that another has forgotten it."""
 
@@ -63,6 +64,9 @@ class Screen:
         self._untested = 0
         """Our snapshots since that one."""
         self._own = OwnLoss()
+        self._snapshots = 0
+        self.learns = False
+        """Our `Finding.learns`."""
 
     @property
     def refused(self) -> Mapping[PeerID, str]:
@@ -80,6 +84,20 @@ class Screen:
             length = distance(before[table.start : table.end], after[table.start : table.end])
             if length:
                 self._updates[part] = max(length, _UPDATE_DECAY * self._updates[part])
+        is_due = not self.learns or self._snapshots % _SELF_TEST_EVERY == 0
+        if is_due and self._evaluator and not self._same_data:
+            self.learns = self._is_learning(self._evaluator, before, after)
+        self._snapshots += 1
+
+    def _is_learning(self, evaluator: Evaluator, before: Tensor, after: Tensor) -> bool:
+        """Tell whether our update does no harm on our data, and our labels follow from our text."""
+        probe = self._test_own(evaluator, after)
+        loss = self._own.loss
+        if SAME_DATA.is_exceeded(self._loss(before, probe), loss):
+            return False
+        if not _is_text(probe):
+            return True
+        return self._loss(after, _with_wrong_labels(probe)) - loss > _PREFERENCE_MIN / 2
 
     def weights(
         self,
@@ -87,8 +105,15 @@ class Screen:
         part: int,
         models: Mapping[PeerID, Tensor],
         neighbours: Collection[PeerID],
+        *,
+        learning: Collection[PeerID] = (),
     ) -> list[float]:
-        """Return `Trust.judge` of received parts. `own` is our whole model (n,) as last pushed."""
+        """Return `Trust.judge` of received parts.
+
+        Args:
+          own: our whole model (n,) as last pushed.
+          learning: the senders that claim `Finding.learns`.
+        """
         table = self._parts[part]
         ours = own[table.start : table.end]
         norm = finite.norm(ours)
@@ -96,7 +121,9 @@ class Screen:
         findings = {}
         for peer, model in models.items():
             size = finite.norm(model) / norm if norm else 1.0
-            found = Finding(distance=distance(ours, model) / update, size=size)
+            found = Finding(
+                distance=distance(ours, model) / update, size=size, learns=peer in learning
+            )
             if self._evaluator and self._trust.needs_loss(peer, found):
                 probe = self._test_own(self._evaluator, own)
                 whole = _with_part(own, table, model)
@@ -131,13 +158,15 @@ class Screen:
             return found
         loss = self._loss(other, probe)
         found = replace(found, has_loss=True, rise=loss - own_loss)
-        is_other_text = not self._same_data and probe.y.dim() == 2
-        if not (is_other_text and SAME_DATA.is_exceeded(own_loss, loss) and math.isfinite(loss)):
+        may_forget = _is_text(probe) and not (self._same_data or found.learns)
+        if not (may_forget and SAME_DATA.is_exceeded(own_loss, loss) and math.isfinite(loss)):
             return found
         shuffled = _with_wrong_labels(probe)
         preference = self._loss(own, shuffled) - own_loss
+        if preference < _PREFERENCE_MIN:
+            return found
         lost = preference - (self._loss(other, shuffled) - loss)
-        return replace(found, forgotten=lost / max(preference, _PREFERENCE_MIN))
+        return replace(found, forgotten=lost / preference)
 
     def _loss(self, vector: Tensor, batch: Batch) -> float:
         assert self._evaluator is not None
@@ -151,6 +180,10 @@ def _with_part(own: Tensor, table: Table, part: Tensor) -> Tensor:
     whole = spool.clone(own, None)
     whole[table.start : table.end] = part
     return whole
+
+
+def _is_text(batch: Batch) -> bool:
+    return batch.y.dim() == 2
 
 
 def _with_wrong_labels(batch: Batch) -> Batch:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Any, Final
 
 import trio
@@ -96,6 +97,7 @@ class Sender:
         self._links = {key: link for key, link in self._links.items() if key[0] in neighbours}
         link = self._links.setdefault((peer, push.part), Link(self._differences))
         message, body = await self._codec.run_own(link.encode, push, part, held.name)
+        message = replace(message, learns=self._models.screen.learns)
         if not message.base:
             self._push_s.pop(peer, None)  # it takes longer than the differences did
         try:

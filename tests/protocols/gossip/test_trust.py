@@ -46,9 +46,18 @@ def test_a_model_may_be_one_push_behind():
     assert weight(Trust(same_data=True), OTHER, rise=0.6, progress=0.6) == 1
 
 
-def test_a_far_model_is_clipped_unless_it_is_better():
-    assert weight(Trust(same_data=True), OTHER, distance=30) == pytest.approx(0.1)
-    assert weight(Trust(same_data=True), OTHER, distance=30, rise=-0.5) == 1
+@pytest.mark.parametrize(("rise", "later"), [(0.0, 0.1), (-0.5, 1.0)])
+def test_a_very_far_model_counts_after_a_while_and_fully_only_if_it_is_better(rise, later):
+    trust = Trust(same_data=True)
+    weights = [weight(trust, OTHER, distance=30, rise=rise) for _ in range(8)]
+    assert weights == pytest.approx([0] * 7 + [later])
+    assert not trust.refused
+
+
+def test_a_claim_to_learn_widens_the_margin_only_for_other_data():
+    assert weight(Trust(same_data=False), OTHER, rise=2.0, forgotten=0.7, learns=True) == 1
+    assert weight(Trust(same_data=False), OTHER, rise=4.0, learns=True) == 0
+    assert weight(Trust(same_data=True), OTHER, rise=0.2, learns=True) == 0
 
 
 def test_a_peer_that_differs_from_both_neighbours_follows_them():
