@@ -166,7 +166,9 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             return progress
         is_waiting = peer.core.waits_for_peers > 0 and not peer.core.awaits_holder
         warnings = (*progress.warnings, *peer.warnings)
-        return dataclasses.replace(progress, resting=is_waiting, warnings=warnings)
+        return dataclasses.replace(
+            progress, resting=is_waiting or peer.waiting_for is not None, warnings=warnings
+        )
 
     def detail(self) -> dict[str, Any]:
         status = super().detail()

@@ -359,3 +359,11 @@ def test_models_of_another_shape_name_dtype_or_cut_have_another_layout() -> None
     ]
     digests = {base.layout(dtype="float32", parts=1).digest, *(other.digest for other in others)}
     assert len(digests) == 5
+
+
+def test_models_count_by_their_work_unless_they_are_refused() -> None:
+    table = Table.of_shapes([("weight", (2,))])
+    own, *models = (torch.full((2,), value) for value in (0.0, 4.0, 8.0, 100.0))
+    measured = [moments(model, table) for model in models]
+    average_(own, models, measured, table, GossipSpec(), weights=(1, 1, 0), work=(2.0, 1.0, 5.0))
+    assert own.tolist() == [4.0, 4.0]
