@@ -83,6 +83,23 @@ class ReferenceHeld:
 
 
 @dataclass(frozen=True, slots=True)
+class SelfTest:
+    """What the sender has found about its own training. It exposes faults, but not lies."""
+
+    learns: bool = False
+    """With different data: its updates suit its data, and its labels follow from its text. Our data
+    alone cannot tell a very different language from random labels.
+    """
+    gain: float | None = None
+    """With a recipe: how much a step lowers the loss of its own batch, per unit of learning rate.
+    A member whose steps are useless still has a sound model, which it gets from the others.
+    """
+
+
+UNTESTED: Final = SelfTest()
+
+
+@dataclass(frozen=True, slots=True)
 class Difference:
     """A compressed push."""
 
@@ -91,8 +108,7 @@ class Difference:
     """The reference to add the body to; empty if the body is the whole part."""
     name: Annotated[bytes, Size(NAME_BYTES, NAME_BYTES)]
     """A random name for the result, which is the next reference."""
-    learns: bool = False
-    """The sender's test of its own training, if members have different data; see `trust`."""
+    self_test: SelfTest = UNTESTED
 
 
 @dataclass(frozen=True, slots=True)

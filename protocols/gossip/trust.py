@@ -12,6 +12,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from murmura.protocols.gossip.messages import UNTESTED, SelfTest
 from murmura.protocols.ids import PeerID
 from murmura.protocols.loss_limits import Margin
 
@@ -26,6 +27,7 @@ _RADIUS: Final = 3.0
 _SIZE_RATIO_MAX: Final = 16.0
 _USUAL_RISES: Final = 1.5
 _FORGOTTEN_MAX: Final = 0.5
+_GAIN_SHARE_MIN: Final = 0.2
 _FAULT_DOUBT: Final = 3
 _DOUBT_MAX: Final = 24
 _TEST_EVERY: Final = 4
@@ -45,10 +47,7 @@ class Finding:
     """Of the loss on our data, in nats."""
     forgotten: float = 0.0
     """The share that it lacks of our model's preference for true labels over shuffled ones."""
-    learns: bool = False
-    """The sender says that it learns from its own data. Our data alone cannot tell a member with
-    a very different language from one with random labels.
-    """
+    self_test: SelfTest = UNTESTED
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +56,8 @@ class OwnLoss:
 
     loss: float = 0.0
     progress: float = 0.0
+    gain: float = 0.0
+    """The lowest of our recent values for `SelfTest.gain`."""
 
 
 @dataclass(slots=True)
@@ -149,11 +150,14 @@ class Trust:
         if is_far and SAME_DATA.is_exceeded(expected, loss):
             return "its model is far from the others"
         forgets = 1 - found.forgotten < (1 - _FORGOTTEN_MAX) * (1 - usual.forgotten)
-        if forgets and not found.learns:
+        if forgets and not found.self_test.learns:
             return "its model seems to learn wrong labels"
+        gain = found.self_test.gain
+        if gain is not None and own.gain > 0 and gain < _GAIN_SHARE_MIN * own.gain:
+            return "its steps learn almost nothing"
         return ""
 
     def _margin(self, found: Finding) -> Margin:
         if self._same_data:
             return SAME_DATA
-        return _LEARNS_OTHER_DATA if found.learns else OTHER_DATA
+        return _LEARNS_OTHER_DATA if found.self_test.learns else OTHER_DATA

@@ -13,7 +13,7 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from murmura.protocols.gossip.messages import Push
+from murmura.protocols.gossip.messages import UNTESTED, Push, SelfTest
 from murmura.protocols.gossip.pushes import ModelLayout
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.ids import PeerID
@@ -38,8 +38,7 @@ class Received:
     vector: Tensor
     moments: Moments
     push: Push | None = None
-    learns: bool = False
-    """See `Difference.learns`."""
+    self_test: SelfTest = UNTESTED
 
 
 class Models:
@@ -101,8 +100,8 @@ class Models:
         if self.spec.screen:
             pushed = self._base if self._good is None else self._good
             vectors = {model.peer: model.vector for model in models}
-            learning = [model.peer for model in models if model.learns]
-            weights = self.screen.weights(pushed, part, vectors, neighbours, learning=learning)
+            self_tests = {model.peer: model.self_test for model in models}
+            weights = self.screen.weights(pushed, part, vectors, neighbours, self_tests)
         table = self.parts[part]
         own = self.learner.flat[table.start : table.end]
         on_cpu = own if own.device.type == "cpu" else own.cpu()

@@ -12,11 +12,13 @@ from murmura.protocols.frames import Limits, TensorSpec
 from murmura.protocols.gossip.events import AnswerPush, ModelArrived
 from murmura.protocols.gossip.gossip import Gossip
 from murmura.protocols.gossip.messages import (
+    UNTESTED,
     Difference,
     Push,
     PushAnswer,
     ReferenceHeld,
     ReferenceWanted,
+    SelfTest,
 )
 from murmura.protocols.ids import PeerID
 from murmura.swarm.calls import Incoming, Refusal
@@ -102,7 +104,7 @@ class Receiver:
         vector = await self._codec.run(
             differences.decode_untrusted, incoming.tensors, base.vector, elements
         )
-        answer = await self._judge(incoming.peer, push, vector, learns=message.learns)
+        answer = await self._judge(incoming.peer, push, vector, message.self_test)
         if answer.verdict not in ("bad", "non-finite"):
             self._references[key] = Reference(message.name, vector)
         neighbours = self._core.neighbourhood.current
@@ -110,7 +112,7 @@ class Receiver:
         return answer
 
     async def _judge(
-        self, peer: PeerID, push: Push, vector: Tensor | None, *, learns: bool = False
+        self, peer: PeerID, push: Push, vector: Tensor | None, self_test: SelfTest = UNTESTED
     ) -> PushAnswer:
         """Compute a part's moments, pass them to the core and return its verdict."""
         handle = next(self._handles)
@@ -118,7 +120,7 @@ class Receiver:
         if vector is not None:
             measured = await self._codec.run(self._models.measure, vector, push.part)
             finite = measured.finite
-            self._models.received[handle] = Received(peer, vector, measured, push, learns)
+            self._models.received[handle] = Received(peer, vector, measured, push, self_test)
         answered = self._answers[handle] = trio.Event()
         try:
             self._feed(

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import logging
 import math
+import statistics
 import weakref
+from collections import deque
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
 from torch import Tensor
 
+from murmura.protocols.gossip.messages import UNTESTED, SelfTest
 from murmura.protocols.gossip.trust import SAME_DATA, Finding, OwnLoss, Trust
 from murmura.protocols.ids import PeerID
 from murmura.swarm.data.sequences import IGNORED
@@ -30,6 +33,7 @@ _PROBE_TESTS: Final = 8
 """A probe is reused for this many tests, which shows our own progress on it."""
 _FIRST_BATCH: Final = 1 << 20
 """Far from the batches that were just trained, which favour our model."""
+_GAINS: Final = 8
 _SELF_TEST_EVERY: Final = 4
 _PREFERENCE_MIN: Final = 0.5
 """In nats. A model that has learned less cannot show that another has forgotten it."""
@@ -65,8 +69,8 @@ class Screen:
         """Our snapshots since that one."""
         self._own = OwnLoss()
         self._snapshots = 0
-        self.learns = False
-        """Our `Finding.learns`."""
+        self._gains = deque[float](maxlen=_GAINS)
+        self.self_test = UNTESTED
 
     @property
     def refused(self) -> Mapping[PeerID, str]:
@@ -77,6 +81,17 @@ class Screen:
         """Return `refused` as rows of the status."""
         return [{"peer_id": str(peer), "reason": reason} for peer, reason in self.refused.items()]
 
+    @property
+    def has_gains(self) -> bool:
+        return len(self._gains) == _GAINS
+
+    def note_gain(self, gain: float) -> None:
+        """Record one step's value for `SelfTest.gain`."""
+        if math.isfinite(gain):
+            self._gains.append(gain)
+        if self.has_gains:
+            self.self_test = SelfTest(gain=statistics.median(self._gains))
+
     def note_update(self, before: Tensor, after: Tensor) -> None:
         """Record how far training has moved our model (n,) since the last snapshot."""
         self._untested += 1
@@ -84,9 +99,9 @@ class Screen:
             length = distance(before[table.start : table.end], after[table.start : table.end])
             if length:
                 self._updates[part] = max(length, _UPDATE_DECAY * self._updates[part])
-        is_due = not self.learns or self._snapshots % _SELF_TEST_EVERY == 0
+        is_due = not self.self_test.learns or self._snapshots % _SELF_TEST_EVERY == 0
         if is_due and self._evaluator and not self._same_data:
-            self.learns = self._is_learning(self._evaluator, before, after)
+            self.self_test = SelfTest(learns=self._is_learning(self._evaluator, before, after))
         self._snapshots += 1
 
     def _is_learning(self, evaluator: Evaluator, before: Tensor, after: Tensor) -> bool:
@@ -105,15 +120,9 @@ class Screen:
         part: int,
         models: Mapping[PeerID, Tensor],
         neighbours: Collection[PeerID],
-        *,
-        learning: Collection[PeerID] = (),
+        self_tests: Mapping[PeerID, SelfTest],
     ) -> list[float]:
-        """Return `Trust.judge` of received parts.
-
-        Args:
-          own: our whole model (n,) as last pushed.
-          learning: the senders that claim `Finding.learns`.
-        """
+        """Return `Trust.judge` of received parts. `own` is our whole model (n,) as last pushed."""
         table = self._parts[part]
         ours = own[table.start : table.end]
         norm = finite.norm(ours)
@@ -122,7 +131,7 @@ class Screen:
         for peer, model in models.items():
             size = finite.norm(model) / norm if norm else 1.0
             found = Finding(
-                distance=distance(ours, model) / update, size=size, learns=peer in learning
+                distance=distance(ours, model) / update, size=size, self_test=self_tests[peer]
             )
             if self._evaluator and self._trust.needs_loss(peer, found):
                 probe = self._test_own(self._evaluator, own)
@@ -131,7 +140,8 @@ class Screen:
             findings[peer] = found
             spool.release(model)
         known = self.refused
-        weights = self._trust.judge(findings, self._own, neighbours)
+        gain = min(self._gains) if self.has_gains else 0.0
+        weights = self._trust.judge(findings, replace(self._own, gain=gain), neighbours)
         for peer in self.refused.keys() - known.keys():
             log.warning("refusing a member's models: peer=%s reason=%s", peer, self.refused[peer])
         return weights
@@ -158,7 +168,7 @@ class Screen:
             return found
         loss = self._loss(other, probe)
         found = replace(found, has_loss=True, rise=loss - own_loss)
-        may_forget = _is_text(probe) and not (self._same_data or found.learns)
+        may_forget = _is_text(probe) and not (self._same_data or found.self_test.learns)
         if not (may_forget and SAME_DATA.is_exceeded(own_loss, loss) and math.isfinite(loss)):
             return found
         shuffled = _with_wrong_labels(probe)

@@ -97,7 +97,7 @@ class Sender:
         self._links = {key: link for key, link in self._links.items() if key[0] in neighbours}
         link = self._links.setdefault((peer, push.part), Link(self._differences))
         message, body = await self._codec.run_own(link.encode, push, part, held.name)
-        message = replace(message, learns=self._models.screen.learns)
+        message = replace(message, self_test=self._models.screen.self_test)
         if not message.base:
             self._push_s.pop(peer, None)  # it takes longer than the differences did
         try:

@@ -13,11 +13,15 @@ from torch import Tensor
 from murmura.protocols.gossip.events import Assignment
 from murmura.protocols.validation import Validation
 from murmura.swarm.gossip.models import Models
+from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.learner.model import Correction, TrainedBatch
 from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import RunContext
 
 _DATA_WAIT_S: Final = 5.0
+_FIRST_TESTS_EVERY: Final = 4
+_TESTS_EVERY: Final = 16
+"""Two forward passes in this many steps add 4% to the computation."""
 
 
 class Steps:
@@ -27,6 +31,9 @@ class Steps:
         self, context: RunContext, models: Models, retain: Callable[[Validation, Tensor], None]
     ) -> None:
         self._training = context.run.training
+        self._optimizer = context.run.optimizer
+        self._untested = 0
+        """Steps since the last whose gain was measured."""
         self._source = context.source
         self._models = models
         self._retain = retain
@@ -52,7 +59,7 @@ class Steps:
         if assignment is None:
             trained = learner.train_batch(correction)
         else:
-            trained = self._train_share(assignment, correction)
+            trained = self._train_and_test(assignment, correction)
         self._models.training_seconds += time.perf_counter() - started_s
         is_due = trained.finite and self._is_evaluated(before, learner.trained)
         return trained, self.evaluate(writes=True) if is_due else None
@@ -65,6 +72,22 @@ class Steps:
         if evaluation.has_loss:
             self._retain(Validation(learner.trained, evaluation.loss), learner.flat)
         return evaluation
+
+    def _train_and_test(self, assignment: Assignment, correction: Correction) -> TrainedBatch:
+        """Take a step, and now and then measure it for `SelfTest.gain`."""
+        models = self._models
+        evaluator = models.learner.evaluator
+        self._untested += 1
+        is_due = self._untested >= (_TESTS_EVERY if models.screen.has_gains else _FIRST_TESTS_EVERY)
+        rate = learning_rate(self._optimizer, step=assignment.progress, steps=self._training.steps)
+        if not (models.spec.screen and evaluator and is_due and rate):
+            return self._train_share(assignment, correction)
+        self._untested = 0
+        batch = evaluator.batch_at(assignment.positions)
+        before = evaluator.score(models.learner.flat, batch)
+        trained = self._train_share(assignment, correction)
+        models.screen.note_gain((before - evaluator.score(models.learner.flat, batch)) / rate)
+        return trained
 
     def _train_share(self, assignment: Assignment, correction: Correction) -> TrainedBatch:
         learner = self._models.learner

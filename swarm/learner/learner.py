@@ -117,6 +117,9 @@ class Learner:
         positions = self.quota.positions(step)
         return self.task.batch_at(positions) if positions else None, len(positions)
 
+    def batch_at(self, positions: Sequence[int]) -> Batch:
+        return self.task.batch_at(positions)
+
     def train_samples(
         self,
         positions: Sequence[int],

@@ -4,11 +4,13 @@ import math
 
 import pytest
 
+from murmura.protocols.gossip.messages import SelfTest
 from murmura.protocols.gossip.trust import Finding, OwnLoss, Trust
 from tests.protocols.gossip.peers import peer
 
 SOUND = peer(1)
 OTHER = peer(2)
+LEARNS = SelfTest(learns=True)
 
 
 def weight(trust, sender, *, neighbours=(SOUND, OTHER), progress=0.0, **found):
@@ -55,9 +57,9 @@ def test_a_very_far_model_counts_after_a_while_and_fully_only_if_it_is_better(ri
 
 
 def test_a_claim_to_learn_widens_the_margin_only_for_other_data():
-    assert weight(Trust(same_data=False), OTHER, rise=2.0, forgotten=0.7, learns=True) == 1
-    assert weight(Trust(same_data=False), OTHER, rise=4.0, learns=True) == 0
-    assert weight(Trust(same_data=True), OTHER, rise=0.2, learns=True) == 0
+    assert weight(Trust(same_data=False), OTHER, rise=2.0, forgotten=0.7, self_test=LEARNS) == 1
+    assert weight(Trust(same_data=False), OTHER, rise=4.0, self_test=LEARNS) == 0
+    assert weight(Trust(same_data=True), OTHER, rise=0.2, self_test=LEARNS) == 0
 
 
 def test_a_peer_that_differs_from_both_neighbours_follows_them():
@@ -88,3 +90,11 @@ def test_a_proven_neighbour_is_tested_less_often_unless_its_model_is_far():
         assert trust.needs_loss(SOUND, Finding(distance=5))
         weight(trust, SOUND)
     assert 10 <= tested < 20
+
+
+@pytest.mark.parametrize(
+    ("own_gain", "gain", "expected"), [(5, 0.1, 0), (5, 3, 1), (5, None, 1), (-1, -2, 1)]
+)
+def test_useless_steps_are_refused_by_a_peer_whose_own_steps_always_gain(own_gain, gain, expected):
+    findings = {OTHER: Finding(self_test=SelfTest(gain=gain))}
+    assert Trust(same_data=True).judge(findings, OwnLoss(gain=own_gain), [SOUND]) == [expected]

@@ -96,7 +96,7 @@ def train(team):
             for sender, other in reversed(others.items()):
                 vector = other.newest
                 model = Received(
-                    sender, vector, models.measure(vector, 0), learns=other.screen.learns
+                    sender, vector, models.measure(vector, 0), self_test=other.screen.self_test
                 )
                 if models.average(0, [model], others).refused and not index:
                     refused.append(sender)
