@@ -25,6 +25,8 @@ _LOCAL_STEPS_MIN: Final = 4
 _LOCAL_STEPS_MAX: Final = 30
 """Models drift apart faster on different data, so short runs average often."""
 _PRETRAINING_STEPS_MIN: Final = 8
+_TUNING_INTERVAL: Final = 0.7
+"""Times the root of the steps: about the round that a collective run chooses on a fast link."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +112,10 @@ def _gossip(choices: Choices, found: Findings, design: Design) -> Table:
 
 
 def _divided_steps(work: Work, *, pretrained: bool) -> Table:
-    batches = _local_steps(work) if pretrained else max(_PRETRAINING_STEPS_MIN, _local_steps(work))
+    if pretrained:
+        batches = math.ceil(_TUNING_INTERVAL * math.sqrt(work.steps))
+    else:
+        batches = max(_PRETRAINING_STEPS_MIN, _local_steps(work))
     return {
         "recipe": Commented(
             _recipe(pretrained=pretrained), "members divide the steps and the data"

@@ -167,7 +167,10 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         is_waiting = peer.core.waits_for_peers > 0 and not peer.core.awaits_holder
         warnings = (*progress.warnings, *peer.warnings)
         return dataclasses.replace(
-            progress, resting=is_waiting or peer.waiting_for is not None, warnings=warnings
+            progress,
+            resting=is_waiting or peer.waiting_for is not None,
+            warnings=warnings,
+            samples_trained=self._samples,
         )
 
     def detail(self) -> dict[str, Any]:
@@ -181,7 +184,6 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         scales = self._averaging.scales if self._averaging is not None else ()
         return status | {
             "epoch": peer.core.status.epoch,
-            "samples_trained": self._samples,
             "snapshots": peer.snapshots_taken,
             "started_from": str(peer.started_from) if peer.started_from else None,
             "averages": peer.core.status.averages,

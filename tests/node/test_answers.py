@@ -215,9 +215,6 @@ def test_two_members_learn_the_facts_and_show_their_score(tmp_path, kind, murmur
         files[0],
         **options if is_own else {"stages": 2, "batch": 3, "passes": 50.0, "lr": 0.004},
     )
-    if kind == "gossip":  # the estimate is for a core per member; here they share one process
-        run_file = tmp_path / "run.toml"
-        run_file.write_text(edited(run_file.read_text(), batch_every_s=0.5))
     statuses = []
 
     async def script(world):
