@@ -165,8 +165,10 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         self._steps = Steps(context, models, hooks.retain)
         self._final = FinalModel(context, resources, models, has_data=has_data)
         self._credits: Credits | None = None
-        if self.core.team and (work := self.core.team.divided):
-            self._credits = Credits(context.contributions, work.tally, batch=run.training.batch)
+        if (team := self.core.team) and team.divided:
+            self._credits = Credits(
+                context.contributions, team.divided.tally, team.roster, batch=run.training.batch
+            )
         self.divergence = self.core.divergence
         self._handles = itertools.count(1)
         differences = DifferenceCodec.of(models.spec, models.table.elements, context.folder)

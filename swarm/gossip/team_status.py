@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from murmura.protocols.contributions.ledger import Ledger
+from murmura.protocols.gossip.team.roster import Roster
 from murmura.protocols.gossip.team.tally import FASTER_MAX, Tally
 from murmura.protocols.gossip.team.team import Team
 from murmura.protocols.shown import counted
@@ -11,9 +12,10 @@ from murmura.protocols.shown import counted
 class Credits:
     """Moves accepted work to the ledger, which takes at most one batch per member and step."""
 
-    def __init__(self, ledger: Ledger, tally: Tally, *, batch: int) -> None:
+    def __init__(self, ledger: Ledger, tally: Tally, roster: Roster, *, batch: int) -> None:
         self._ledger = ledger
         self._tally = tally
+        self._roster = roster
         self._batch = batch
         self._step = tally.position // batch
 
@@ -21,7 +23,7 @@ class Credits:
         if step > self._step:
             limit = (step - self._step) * self._batch
             samples = {peer: min(count, limit) for peer, count in (+self._tally.accepted).items()}
-            self._ledger.accept(step, samples)
+            self._ledger.accept(step, dict.fromkeys(self._roster.trusted, 0) | samples)
             self._tally.accepted.subtract(samples)
             self._step = step
 
