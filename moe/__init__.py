@@ -9,6 +9,9 @@ bridge      calls into the event loop from other threads
 search      looks up and announces prefixes in the DHT
 placing     snapshots, adoption and handoff: the I/O shell of protocols.moe.placement
 model       a byte transformer whose feed-forward layers are remote mixtures
+huggingface a `transformers` mixture with remote experts, which keeps its own router
+layer_*     its calls, one per layer and host: trainer -> client -> calls -> host
+training    trains and averages the trunk of either model
 mode        combines the above into a training mode
 """
 

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 from typing import Annotated, Final, TypeAlias
 
 import msgpack
@@ -90,6 +91,14 @@ def snapshot_name(uid: ExpertUID, generation: int) -> str:
     return f"{part_name(uid)}@{generation}"
 
 
+def snapshot_of(
+    tensors: Mapping[str, Tensor], name: str, version: int, spool: Path | None
+) -> Snapshot:
+    """Hash an expert's state, on the codec thread. Without a `spool` directory, it stays in memory."""
+    snapshot = Snapshot.of(tensors, part=name, version=version)
+    return snapshot if spool is None else snapshot.on_disk(spool)
+
+
 def part_of(expert: Expert) -> Part:
     """Return an expert as a part: its snapshot is taken on the compute thread."""
     hosted = expert.hosted
@@ -126,7 +135,7 @@ def tensors_of(snapshot: Snapshot, expected: Mapping[str, TensorSpec]) -> Mappin
     """Return the tensors of a snapshot of ours. On the codec thread."""
     restore = Restore(snapshot.manifest, dict(expected))
     for index in range(len(snapshot.manifest.chunks)):
-        restore.chunk(index)[:] = snapshot.chunk(index)
+        restore.chunk(index)[:] = snapshot.read(index)
     return restore.finish_untrusted()
 
 
@@ -148,13 +157,18 @@ class ExpertDisk:
     """Restores saved experts at startup and persists the node's experts afterwards."""
 
     def __init__(
-        self, context: RunContext, codec: ComputeThread, known: Collection[ExpertUID]
+        self,
+        context: RunContext,
+        codec: ComputeThread,
+        known: Collection[ExpertUID],
+        spool: Path | None = None,
     ) -> None:
         self._context = context
         self._checkpoints = context.checkpoints
         self._run = context.run.run_id
         self._codec = codec
         self._known = known
+        self._spool = spool
         self._path = context.folder / FOLDER / HOSTS
         self._written = -1
         """The last host sighting written to the hosts file."""
@@ -195,8 +209,8 @@ class ExpertDisk:
     def _held(self, uid: ExpertUID, checkpoint: Checkpoint, tensors: Mapping[str, Tensor]) -> Held:
         """Rebuild a snapshot on the codec thread. An unsigned one was our own. Raises FileRefusedError."""
         manifest = checkpoint.manifest
-        snapshot = Snapshot.of(
-            tensors, part=snapshot_name(uid, manifest.epoch), version=manifest.version
+        snapshot = snapshot_of(
+            tensors, snapshot_name(uid, manifest.epoch), manifest.version, self._spool
         )
         if not manifest.note:
             return Held(

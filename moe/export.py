@@ -12,21 +12,22 @@ import torch
 import trio
 from torch import Tensor
 
+from murmura.moe.architecture import architecture_of
 from murmura.moe.disk import part_name, part_of
 from murmura.moe.info import TRUNK
-from murmura.moe.model import expert_parameter
 from murmura.moe.peer import ExpertPeer
 from murmura.moe.placing import ExpertPlacing
+from murmura.moe.stored import step_facts
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.protocols.run import ByteTransformerSpec, StartSpec, start_digest
+from murmura.protocols.run import StartSpec, start_digest
 from murmura.protocols.schema import encode
 from murmura.swarm.export.stored_model import StoredModel, parameters_of
 from murmura.swarm.export.writing import write_export
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipPeer
 from murmura.swarm.mode import ExportRefusedError, RunContext
-from murmura.swarm.mode_info import AS_TRAINED
+from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.checkpoint import WHOLE
 from murmura.swarm.state.checkpoint_tensors import write_checkpoint
@@ -48,40 +49,48 @@ class Export:
     gossip: GossipPeer
     models: Models
 
-    async def write(self, path: Path, *, checkpoint: bool) -> dict[str, Any]:
-        """Write the mean of the reachable trunks and every expert to one file, and return a summary.
+    async def write(
+        self, path: Path, *, checkpoint: bool, options: ExportOptions = AS_TRAINED
+    ) -> dict[str, Any]:
+        """Write the mean of the reachable trunks with every expert, and return a summary.
 
         Args:
           checkpoint: Also write a full checkpoint to this node's disk, for `[start]`.
         Raises:
-          ExportRefusedError, OSError
+          ExportRefusedError, DataError, OSError
         """
         run = self.context.run
-        model = run.model.require(ByteTransformerSpec)
-        spec = run.settings(MoeSpec)
         trunks = await self._trunks()
-        tensors = dict(self.models.tensors_of(torch.stack(trunks).mean(dim=0)))
-        whole = _Whole(self.context, *await self.gossip.on_model(self.models.learner.snapshot))
-        versions = []
-        for uid in spec.uids(model.layers):
+        step = self.models.learner.trained
+        whole = None
+        if checkpoint:
+            step, own = await self.gossip.on_model(self.models.learner.snapshot)
+            whole = _Whole(self.context, step, own)
+        versions: list[int] = []
+
+        async def load(uid: ExpertUID) -> Mapping[str, Tensor]:
             version, state = await self._expert(uid)
             versions.append(version)
-            tensors |= _in_model(uid, state)
-            if checkpoint:
+            if whole is not None:
                 await whole.add(part_name(uid), state)
-        about = {
-            "moe": encode(spec),
-            "trunks": len(trunks),
-            "expert_steps_min": min(versions),
-            "expert_steps_max": max(versions),
-        }
-        gathered = StoredModel(whole.step, tensors, about)
-        facts = await trio.to_thread.run_sync(write_export, path, run, gathered, AS_TRAINED)
-        return facts | {"start": encode(await whole.finish())} if checkpoint else facts
+            return parameters_of(state)
+
+        def write() -> dict[str, Any]:
+            trunk = self.models.tensors_of(torch.stack(trunks).mean(dim=0))
+            tensors = architecture_of(run).assemble(
+                trunk, lambda uid: trio.from_thread.run(load, uid)
+            )
+            about = {"moe": encode(run.table), "trunks": len(trunks), **step_facts(versions)}
+            return write_export(path, run, StoredModel(step, tensors, about), options)
+
+        facts = await trio.to_thread.run_sync(write)
+        facts |= step_facts(versions)  # experts may be fetched only as they are written
+        return facts if whole is None else facts | {"start": encode(await whole.finish())}
 
     async def _trunks(self) -> list[Tensor]:
+        """With a recipe, trainers end with the same trunk, and the others' may be faulty."""
         own = await self.gossip.on_model(self.models.copy)
-        neighbours = self.gossip.core.neighbourhood.in_order()
+        neighbours = () if self.models.spec.recipe else self.gossip.core.neighbourhood.in_order()
         found = [own] + [await self.gossip.fetch_newest(who) for who, _ in neighbours]
         trunks = [vector for vector in found if vector is not None]
         if not trunks:
@@ -149,8 +158,3 @@ class _Whole:
         await self.add(TRUNK, self._trunk)
         run = str(self._context.run.run_id)
         return StartSpec(run=run, step=self.step, sha256=start_digest(self._files))
-
-
-def _in_model(uid: ExpertUID, state: Mapping[str, Tensor]) -> dict[str, Tensor]:
-    """Return an expert's parameters under the names that they have in a whole model."""
-    return {expert_parameter(uid, name): tensor for name, tensor in parameters_of(state).items()}

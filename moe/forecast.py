@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
-from murmura.protocols.moe.settings import COSINE_WIDTH, MoeSpec
-from murmura.protocols.run import ByteTransformerSpec, RunSpec
+from murmura.protocols.moe.settings import COSINE_WIDTH, MoeSpec, grids_of, sizes_of
+from murmura.protocols.run import RunSpec
+from murmura.protocols.run.model import Transformer
 from murmura.swarm.mode_info import Forecast
 from murmura.swarm.models.footprint import (
     Activations,
     Savings,
+    microbatch_tokens,
     optimizer_vectors,
+    temporary_bytes,
     whole,
 )
 
+_EXPERTS_SHARE: Final = 2 / 3
+"""Of the memory that the trunk leaves. The rest is for activations, transfers and exports."""
 _VOCABULARY: Final = 256
 _DEVICE_VECTORS: Final = 2
 _TRUNK_VECTORS: Final = 5
@@ -27,42 +33,53 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     """Estimate the memory of the trunk and of one expert; () if scripts define the experts."""
     if run.data.is_scripted:
         return ()
-    model = run.model.require(ByteTransformerSpec)
+    model = sizes_of(run)
     spec = run.settings(MoeSpec)
-    moments = optimizer_vectors(run.optimizer)
-    size = DTYPE_BYTES[model.dtype]
-    trunk = trunk_parameters(model, spec)
-    expert = expert_parameters(model, spec)
-    count = sum(map(len, spec.grids(model.layers)))
-
-    def part(name: str, parameters: int, vectors: int, layers: int) -> Forecast:
-        vector = parameters * size
-        per_layer = (
-            run.training.batch * model.context * Activations.of(model, whole(model)).layer_bytes
-        )
-        return Forecast(
-            name,
-            parameters,
-            memory_bytes=int((vectors + moments) * vector),
-            device_bytes=int((_DEVICE_VECTORS + moments) * vector),
-            host_bytes=(vectors - _DEVICE_VECTORS) * vector,
-            activation_bytes_max=layers * per_layer,
-            # The trunk computes a whole batch at once.
-            trainer_bytes=int((_TRUNK_VECTORS + moments) * trunk * size)
-            + model.buffer_bytes
-            + Activations.of(model, whole(model)).size(
-                run.training.batch * model.context, Savings()
-            ),
-        )
-
+    activations = Activations.of(model, whole(model))
+    tokens = run.training.batch * model.context
+    trunk = _state(run, "the trunk, where it trains", trunk_parameters(model, spec), _TRUNK_VECTORS)
+    name = f"each of {expert_count(run)} experts"
+    expert = _state(run, name, expert_parameters(model, spec), _EXPERT_VECTORS)
+    if model.has_tokenizer:
+        least = spec.microbatches * activations.size(model.context, Savings(chunked_loss=True))
+        least += temporary_bytes(model, whole(model))
+        trunk = replace(trunk, activation_bytes_min=least)
+        tokens = min(tokens, microbatch_tokens(model, None, on_cpu=True))
+    else:  # it computes a whole batch at once
+        least = model.buffer_bytes + activations.size(tokens, Savings())
+    trainer = trunk.memory_bytes + least
+    per_layer = tokens * activations.layer_bytes
     return (
-        part("the trunk, where it trains", trunk, _TRUNK_VECTORS, model.layers),
-        part(f"each of {count} experts", expert, _EXPERT_VECTORS, 1),
+        replace(trunk, activation_bytes_max=model.layers * per_layer, trainer_bytes=trainer),
+        replace(expert, activation_bytes_max=per_layer, trainer_bytes=trainer),
     )
 
 
-def trunk_parameters(model: ByteTransformerSpec, spec: MoeSpec) -> int:
+def _state(run: RunSpec, name: str, parameters: int, vectors: int) -> Forecast:
+    vector = parameters * DTYPE_BYTES[run.model.dtype]
+    moments = optimizer_vectors(run.optimizer)
+    return Forecast(
+        name,
+        parameters,
+        memory_bytes=int((vectors + moments) * vector),
+        device_bytes=int((_DEVICE_VECTORS + moments) * vector),
+        host_bytes=(vectors - _DEVICE_VECTORS) * vector,
+    )
+
+
+def expert_count(run: RunSpec) -> int:
+    return sum(map(len, grids_of(run)))
+
+
+def experts_within(run: RunSpec, left_bytes: int) -> int:
+    """Return how many experts of a Hugging Face model fit beside the trunk. Snapshots are on disk."""
+    return max(0, int(_EXPERTS_SHARE * left_bytes) // forecast(run)[1].device_bytes)
+
+
+def trunk_parameters(model: Transformer, spec: MoeSpec) -> int:
     """Count the parameters outside the experts: attention, gates, embedding and head."""
+    if model.has_tokenizer:
+        return model.parameters - model.layers * spec.grid[0] * expert_parameters(model, spec)
     width = model.width
     places = sum(spec.grid)
     gate = width * places
@@ -74,6 +91,6 @@ def trunk_parameters(model: ByteTransformerSpec, spec: MoeSpec) -> int:
     return model.layers * (4 * width**2 + gate) + 2 * _VOCABULARY * width
 
 
-def expert_parameters(model: ByteTransformerSpec, spec: MoeSpec) -> int:
-    """Count the parameters of one expert's two matrices."""
-    return 2 * model.width * spec.hidden
+def expert_parameters(model: Transformer, spec: MoeSpec) -> int:
+    """Count the parameters of one expert: three matrices if it is gated, and otherwise two."""
+    return (3 if model.has_tokenizer else 2) * model.width * spec.hidden

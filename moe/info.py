@@ -9,7 +9,7 @@ from murmura.moe.forecast import forecast
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import TextSpec
-from murmura.swarm.mode_info import Metric, ModeInfo, NodeOptions, UnusedSettings
+from murmura.swarm.mode_info import FORMAT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.units import Unit
 
 MODE: Final = "moe"
@@ -17,6 +17,7 @@ EXPERT_PREFIX: Final = "expert/"
 """Prefix of the experts' part names."""
 TRUNK: Final = "trunk"
 """Part name of a trainer's own state: everything except the experts."""
+_BYTE_MODEL_KEYS: Final = ("k_min", "scores", "noise", "balance", "expert_steps", "popular")
 
 
 def checkpoint_parts(run: RunSpec) -> tuple[str, ...]:
@@ -38,6 +39,8 @@ def check_data(run: RunSpec, path: str) -> str:
     from murmura.swarm.kinds.opening import open_text  # loads numpy
 
     text = open_text(run, path=path)
+    if run.model.has_tokenizer:
+        return f"{run.data.kind}, which matches the run"
     sha256 = run.data.require(TextSpec).sha256
     return f"{len(text.tokens)} bytes, hash {sha256[:8]} matches the run"
 
@@ -63,6 +66,12 @@ def _percentiles(what: str, text: str) -> tuple[Metric, ...]:
 
 def _unused_settings(run: RunSpec) -> UnusedSettings:
     spec = run.settings(MoeSpec)
+    if run.model.has_tokenizer:
+        yield "moe", _BYTE_MODEL_KEYS, "with a Hugging Face model"
+    else:
+        yield "moe", ("activations", "microbatches"), "with the byte model"
+    if spec.recipe:
+        yield "moe", ("average_share",), "with a recipe"
     if spec.router != "compete":
         keys = ("compete_share", "compete_challengers", "compete_weight")
         yield "moe", keys, 'without router = "compete"'
@@ -86,6 +95,8 @@ INFO: Final = ModeInfo(
         "experts_alive",
         "experts",
         "experts_hosted",
+        "parameters",
+        "parameters_in_memory",
         "experts_adopted",
         "experts_lost",
         "steps_failed",
@@ -103,6 +114,11 @@ INFO: Final = ModeInfo(
         Metric(key="experts_alive", help="Experts with a known host."),
         Metric(key="experts_hosted", help="Experts on this node."),
         Metric(key="experts_room", help="Experts that this node has room for."),
+        Metric(key="parameters", help="Parameters of the whole model."),
+        Metric(
+            key="parameters_in_memory",
+            help="Those of the trunk, experts and snapshots in this node's memory.",
+        ),
         Metric(key="experts_created", counts=True, help="Experts initialized on this node."),
         Metric(key="experts_adopted", counts=True, help="Experts taken from a dead host."),
         Metric(
@@ -160,7 +176,9 @@ INFO: Final = ModeInfo(
     build_exported="murmura.moe.whole:build_exported",
     stored_model="murmura.moe.stored:stored_model",
     name_in_model="murmura.moe.model:name_in_model",
+    assemble_parts="murmura.moe.stored:assemble_parts",
     options={
-        "checkpoint": "also store a complete checkpoint with optimizer state on this node, from which another run can start"
+        "dtype": FORMAT_OPTIONS["dtype"],
+        "checkpoint": "also store a complete checkpoint with optimizer state on this node, from which another run can start",
     },
 )

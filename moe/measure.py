@@ -8,9 +8,9 @@ from typing import Final
 
 import torch
 
-from murmura.moe.model import build_feed_forward
-from murmura.protocols.moe.settings import MoeSpec
-from murmura.protocols.run import ByteTransformerSpec, RunSpec
+from murmura.moe.architecture import architecture_of
+from murmura.protocols.moe.settings import MoeSpec, grids_of, sizes_of
+from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.measuring import Measured, rate
@@ -26,13 +26,9 @@ def measure(run: RunSpec, path: str, seconds: float, device: str = "cpu") -> Ite
 
 def rows_per_s(run: RunSpec, seconds: float, device: str = "cpu") -> float:
     """Measure one expert's forward and backward rows per second, for `seconds` on this thread."""
-    model = run.model.require(ByteTransformerSpec)
-    spec = run.settings(MoeSpec)
-    uid = next(iter(spec.uids(model.layers)))
-    hosted = HostedModule(
-        build_feed_forward(model, spec, uid, run.seed), run.optimizer, device=device
-    )
-    x = torch.randn(ROWS, model.width).to(hosted.flat.dtype)
+    expert = architecture_of(run).build_expert(next(grids_of(run)[0].uids()))
+    hosted = HostedModule(expert, run.optimizer, device=device)
+    x = torch.randn(ROWS, sizes_of(run).width).to(hosted.flat.dtype)
 
     def call() -> object:
         leaf = x.to(device, copy=True).requires_grad_()

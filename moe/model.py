@@ -19,7 +19,7 @@ from murmura.moe.gate import balance_loss, expert_scores, gate_class
 from murmura.moe.info import EXPERT_PREFIX
 from murmura.moe.layer import RemoteMixtureOfExperts, routed_groups
 from murmura.moe.network import ExpertNetwork
-from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.moe.settings import MoeSpec, layer_of
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.run import ByteTransformerSpec
 from murmura.swarm.models import byte_transformer
@@ -185,7 +185,7 @@ class LocalMixture(nn.Module):
 
 def expert_parameter(uid: ExpertUID, name: str) -> str:
     """Return the name of an expert's parameter in an exported model."""
-    index = uid.layer.removeprefix("ffn")
+    index = layer_of(uid)
     return f"layers.{index}.mlp.experts.{str(uid).replace('.', '-')}.{name}"
 
 

@@ -111,6 +111,8 @@ _CONTROL: Final = Limits(header_bytes_max=16 * 1024, body_bytes_max=0, tensors_m
 _ASK_S: Final = 5.0
 _PROBE_S: Final = 3.0
 _PROBES: Final = 2
+_COPIES_MAX: Final = 16
+"""Backups in flight, and likewise adoptions. Each holds a copy of an expert in memory."""
 _KEEP_S: Final = 30.0
 """Time allowed for a keeper to fetch a snapshot, or a successor to fetch and build the expert."""
 
@@ -128,6 +130,13 @@ async def _no_state(uid: ExpertUID) -> None:
     """The `initial` of a run that starts from scratch."""
 
 
+async def _in_turn(
+    limit: trio.CapacityLimiter, work: Callable[..., Awaitable[None]], *args: Any
+) -> None:
+    async with limit:
+        await work(*args)
+
+
 class ExpertPlacing:
     """Manages the lifecycle of one node's experts.
 
@@ -138,6 +147,7 @@ class ExpertPlacing:
       capacity: Maximum number of experts to host.
       left: Called once this node holds nothing.
       initial: Returns an expert's starting state (None: initial weights). May raise StartMisfitError.
+      saves_memory: Keep snapshots on disk, and create no more than an even share of the experts.
     """
 
     def __init__(
@@ -155,6 +165,7 @@ class ExpertPlacing:
         device: str = "cpu",
         left: Callable[[], None],
         initial: Callable[[ExpertUID], Awaitable[Mapping[str, Tensor] | None]] = _no_state,
+        saves_memory: bool = False,
     ) -> None:
         self._context = context
         self._caller: Caller = resources.caller
@@ -178,16 +189,22 @@ class ExpertPlacing:
             spec.snapshot_every_s,
             context.rng,
             nodes_to_start=spec.nodes_to_start,
+            starts_evenly=saves_memory,
         )
+        self._backups = trio.CapacityLimiter(_COPIES_MAX)
+        self._adoptions = trio.CapacityLimiter(_COPIES_MAX)
         self._driver: Driver[Event] = Driver(
             handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s
         )
-        self.snapshots = ExpertSnapshots(context, peer.server, resources.compute, resources.codec)
+        spool = context.folder if saves_memory else None
+        self.snapshots = ExpertSnapshots(
+            context, peer.server, resources.compute, resources.codec, spool
+        )
         self._handing: dict[ExpertUID, _Offered] = {}
         self.losses = Losses(context.checkpoints)
         self._backed_up: dict[ExpertUID, int] = {}
         """The last version of each hosted expert that another node has."""
-        self._disk = ExpertDisk(context, resources.codec, self._known)
+        self._disk = ExpertDisk(context, resources.codec, self._known, spool)
         self.replicas = ReplicaPlacing(
             Replicas(context.me, spec.replicas, spec.popular, spec.replicas_average_s),
             self,
@@ -312,7 +329,7 @@ class ExpertPlacing:
             case FindSnapshots(uid, nodes):
                 self._start(self._find_snapshots, uid, nodes)
             case Adopt(uid, generation, offer, donors):
-                self._start(self._adopt, uid, generation, offer, donors)
+                self._start(_in_turn, self._adoptions, self._adopt, uid, generation, offer, donors)
             case AnswerHandOver(uid):
                 self._answer_hand_over(uid, generation=0)
             case Drop(uid, reason):
@@ -325,7 +342,7 @@ class ExpertPlacing:
                     self._start(self.snapshots.shelve_last, expert)
                     self._start(self._note_superseded, expert, self._backed_up.get(uid, 0))
             case TakeSnapshot(uid, generation, keepers):
-                self._start(self._take_snapshot, uid, generation, keepers)
+                self._start(_in_turn, self._backups, self._take_snapshot, uid, generation, keepers)
             case HandOverTo(uid, generation, peer):
                 self._start(self._hand_over, uid, generation, peer)
             case ProbePeer(peer):

@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
@@ -93,6 +94,8 @@ class Expert:
     stats: ExpertStats = field(default_factory=ExpertStats)
     rows_max: int | None = None
     """Rows computed together, once the device has run out of memory."""
+    sequences: float = 0.0
+    """Those whose gradients it has accumulated, if it steps once per batch of the run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,7 +218,8 @@ class ExpertServer:
         Args:
           generation, version: of the Output that grad_y is for.
         """
-        self._require_fresh(expert, generation, version)
+        if not self.admits_gradient(expert, generation, version):
+            raise Refusal("overtaken", "the gradient is too stale")
         key = (id(expert), "backward")
         grad_x, now = await self._run(
             lambda items: _timed(expert, self._backward, items), _Item(x, grad_y), key
@@ -247,7 +251,8 @@ class ExpertServer:
             raise Refusal("not-here", "this node does not host that expert")
         return expert
 
-    def _require_fresh(self, expert: Expert, generation: int, version: int) -> None:
+    def admits_gradient(self, expert: Expert, generation: int, version: int) -> bool:
+        """Record a gradient's staleness, and return whether the expert may train on it."""
         stats = expert.stats
         verdict = judge_gradient(
             expert.epoch,
@@ -258,10 +263,11 @@ class ExpertServer:
         )
         if verdict != "taken":
             stats.stale_refused += 1
-            raise Refusal("overtaken", "the gradient is too stale")
+            return False
         staleness = expert.hosted.version - version
         stats.staleness += _SMOOTHED * (staleness - stats.staleness)
         stats.staleness_max = max(stats.staleness_max, staleness)
+        return True
 
     async def _run(
         self,
@@ -269,14 +275,8 @@ class ExpertServer:
         item: _Item,
         key: object,
     ) -> tuple[Tensor, int]:
-        try:
+        with as_refusals():
             return await self._compute.run_joined(work, item, key=key, size=max(1, len(item.x)))
-        except BusyError as error:
-            raise Refusal("busy", str(error), _BUSY_S) from error
-        except ClosedError as error:
-            raise Refusal("busy", str(error), 1.0) from error
-        except NonFiniteError as error:
-            raise Refusal("diverged", str(error)) from error
 
     # --- on the compute thread ---
 
@@ -317,6 +317,19 @@ class ExpertServer:
         stats.joined += len(items)
         stats.backward_rows += len(x)
         return torch.split(grad_x, [len(item.x) for item in items])
+
+
+@contextmanager
+def as_refusals() -> Iterator[None]:
+    """Turn the failures of a task on the compute thread into refusals of the call."""
+    try:
+        yield
+    except BusyError as error:
+        raise Refusal("busy", str(error), _BUSY_S) from error
+    except ClosedError as error:
+        raise Refusal("busy", str(error), 1.0) from error
+    except NonFiniteError as error:
+        raise Refusal("diverged", str(error)) from error
 
 
 def build_expert(

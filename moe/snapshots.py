@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
 
 from torch import Tensor
 
-from murmura.moe.disk import Held, Writable, part_kept, part_of, sign, snapshot_name, tensors_of
+from murmura.moe.disk import (
+    Held,
+    Writable,
+    part_kept,
+    part_of,
+    sign,
+    snapshot_name,
+    snapshot_of,
+    tensors_of,
+)
 from murmura.moe.server import Expert, ExpertServer
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.moe.messages import SnapshotOffer, signed_bytes
@@ -28,11 +37,13 @@ class ExpertSnapshots:
         server: ExpertServer,
         compute: ComputeThread,
         codec: ComputeThread,
+        spool: Path | None = None,
     ) -> None:
         self._context = context
         self._server = server
         self._compute = compute
         self._codec = codec
+        self._spool = spool
         self._own: dict[ExpertUID, Held] = {}
         self._store = Store()
         self._kept: dict[ExpertUID, Snapshot] = {}
@@ -64,10 +75,8 @@ class ExpertSnapshots:
     async def _made(
         self, uid: ExpertUID, generation: int, version: int, tensors: Mapping[str, Tensor]
     ) -> Snapshot:
-        make = functools.partial(
-            Snapshot.of, tensors, part=snapshot_name(uid, generation), version=version
-        )
-        return await self._codec.run_own(make)
+        name = snapshot_name(uid, generation)
+        return await self._codec.run_own(snapshot_of, tensors, name, version, self._spool)
 
     def gave_up(self, uid: ExpertUID, *, keep: bool) -> None:
         """Record that an expert is no longer hosted here."""
@@ -143,6 +152,11 @@ class ExpertSnapshots:
     @property
     def nbytes(self) -> int:
         return sum(snapshot.data.nbytes for snapshot in self._all())
+
+    @property
+    def in_memory(self) -> int:
+        """The number of snapshots that are not on disk."""
+        return sum(snapshot.spooled is None for snapshot in self._all())
 
     def _all(self) -> Iterator[Snapshot]:
         yield from (held.snapshot for held in self._own.values())

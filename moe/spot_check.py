@@ -31,7 +31,7 @@ from murmura.swarm.hosting.compute import ComputeThread
 
 log = logging.getLogger(__name__)
 
-_ROWS_MAX: Final = 16
+ROWS_CHECKED: Final = 16
 _PAUSE_S: Final = 5.0
 _SHARE: Final = 0.01
 """Fraction of the compute thread's time for checks, which matters for large experts."""
@@ -99,14 +99,18 @@ class SpotChecker:
         self._strikes: dict[PeerID, float] = {}
         self._due_s = 0.0
 
+    def responded(self, uid: ExpertUID, host: PeerID) -> None:
+        """Record that a host serves an expert."""
+        self._silences.pop((uid, host), None)
+
     def answered(self, answered: Answered, x: Tensor) -> None:
         """Record a response. The first after a snapshot is sure to precede the next snapshot."""
-        self._silences.pop((answered.uid, answered.peer), None)
+        self.responded(answered.uid, answered.peer)
         kept = self._kept().get(answered.uid)
         if kept is None or kept.host != answered.peer or answered.uid in self._noted:
             return
         age = answered.output.epoch, answered.output.version
-        rows = slice(_ROWS_MAX)
+        rows = slice(ROWS_CHECKED)
         self._noted[answered.uid] = _Noted(
             answered.peer, age, x[rows].detach().clone(), answered.y[rows].detach().clone()
         )

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Any, cast
+from typing import Any
 
+from murmura.moe.architecture import architecture_of
 from murmura.moe.disk import part_name
 from murmura.moe.info import TRUNK
-from murmura.moe.model import build_feed_forward, build_remote
 from murmura.protocols.frames import TensorSpec
-from murmura.protocols.moe.settings import MoeSpec
-from murmura.protocols.run import ByteTransformerSpec, RunSpec
+from murmura.protocols.moe.settings import grids_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.state.checkpoint import Checkpoint
 from murmura.swarm.state.initial import StartMisfitError, check_whole
@@ -19,7 +20,10 @@ from murmura.swarm.state.snapshot import expected_specs
 
 def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
     """Check that these files provide the run's trunk and experts. Raises StartMisfitError."""
-    needs = part_specs(run)
+    try:
+        needs = part_specs(run)
+    except DataError:  # the model's files are not here yet; a node checks again at startup
+        return
     found = {checkpoint.manifest.part: checkpoint for checkpoint in checkpoints}
     for odd in sorted(needs.keys() ^ found.keys()):
         has, lacks = (
@@ -37,12 +41,10 @@ def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
 
 def part_specs(run: RunSpec) -> dict[str, dict[str, TensorSpec]]:
     """Return the specs of the full training state of every part of a moe run."""
-    model = run.model.require(ByteTransformerSpec)
-    spec = run.settings(MoeSpec)
-    nobody = cast("Any", None)  # never called
-    trunk = _specs(run, build_remote(model, spec, run.seed, nobody))
-    uids = list(spec.uids(model.layers))
-    expert = _specs(run, build_feed_forward(model, spec, uids[0], run.seed))
+    architecture = architecture_of(run)
+    trunk = _specs(run, architecture.build_outline())
+    uids = [uid for grid in grids_of(run) for uid in grid.uids()]
+    expert = _specs(run, architecture.build_expert(uids[0]))
     return {TRUNK: trunk} | {part_name(uid): expert for uid in uids}
 
 
@@ -56,4 +58,4 @@ def _gate_of(tensors: Iterable[str]) -> str:
 
 
 def _specs(run: RunSpec, module: Any) -> dict[str, TensorSpec]:
-    return expected_specs(HostedModule(module, run.optimizer).snapshot())
+    return expected_specs(HostedModule(module, run.optimizer).state())

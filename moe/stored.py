@@ -8,16 +8,19 @@ writes an inventory when it stops gracefully, and removes it when it starts.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 import torch
+from torch import Tensor
 
+from murmura.moe.architecture import architecture_of
+from murmura.moe.disk import part_name
 from murmura.moe.info import TRUNK, checkpoint_parts
-from murmura.moe.model import name_in_model
 from murmura.protocols.ids import RunID
+from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import Natural, SchemaError, decode, encode
 from murmura.protocols.state_calls import PartName
@@ -75,23 +78,42 @@ def stored_model(run: RunSpec, checkpoints: Sequence[Checkpoint]) -> StoredModel
     step = max((c.manifest.version for c in trunks), default=0)
     if step >= run.training.steps:  # a trainer that left early has no share in the final model
         trunks = [trunk for trunk in trunks if trunk.manifest.version == step]
+    if run.settings(MoeSpec).recipe:  # its trainers end with the same trunk
+        trunks = [trunk for trunk in trunks if trunk.manifest.version == step][:1]
+        trainers = 1
     missing = [part for part in checkpoint_parts(run) if part != TRUNK and part not in experts]
     if len(trunks) < trainers:
         missing.insert(0, f"{trainers - len(trunks)} of {trainers} trunks")
     if missing:
         raise PartsMissingError(step, missing)
 
-    loaded = [load_parameters(trunk) for trunk in trunks]
-    parameters = {name: torch.stack([t[name] for t in loaded]).mean(dim=0) for name in loaded[0]}
-    for part, expert in experts.items():
-        parameters |= {name_in_model(part, n): t for n, t in load_parameters(expert).items()}
+    parameters = _assemble(run, _mean(trunks), experts)
     versions = [expert.manifest.version for expert in experts.values()]
-    about = {
-        "trunks": len(trunks),
-        "expert_steps_min": min(versions),
-        "expert_steps_max": max(versions),
+    return StoredModel(step, parameters, {"trunks": len(trunks), **step_facts(versions)})
+
+
+def step_facts(versions: Sequence[int]) -> dict[str, int]:
+    """Return what an export says about its experts' steps."""
+    return {
+        "expert_steps_min": min(versions, default=0),
+        "expert_steps_max": max(versions, default=0),
     }
-    return StoredModel(step, parameters, about)
+
+
+def assemble_parts(run: RunSpec, parts: Mapping[str, Checkpoint]) -> Mapping[str, Tensor]:
+    """Return the parameters of a full checkpoint. Raises CheckpointRefusedError."""
+    return _assemble(run, load_parameters(parts[TRUNK]), parts)
+
+
+def _assemble(
+    run: RunSpec, trunk: Mapping[str, Tensor], parts: Mapping[str, Checkpoint]
+) -> Mapping[str, Tensor]:
+    return architecture_of(run).assemble(trunk, lambda uid: load_parameters(parts[part_name(uid)]))
+
+
+def _mean(trunks: Sequence[Checkpoint]) -> dict[str, Tensor]:
+    loaded = [load_parameters(trunk) for trunk in trunks]
+    return {name: torch.stack([each[name] for each in loaded]).mean(dim=0) for name in loaded[0]}
 
 
 def _read_inventory(folder: Path, run: RunID) -> Inventory:

@@ -5,19 +5,21 @@ from __future__ import annotations
 import logging
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
 from torch import Tensor, nn
 
 from murmura.moe.errors import TooFewExpertsError
-from murmura.moe.model import auxiliary_loss, build_remote
-from murmura.moe.network import ExpertNetwork, Overflows
+from murmura.moe.layer import LayerStats
+from murmura.moe.model import auxiliary_loss, build_remote, mixtures
+from murmura.moe.network import ExpertNetwork, Overflows, RemoteExperts
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, RunSpec
 from murmura.swarm.data.sequences import RunText
 from murmura.swarm.hosting.progress import check_interrupt
+from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.sample import Sample
 from murmura.swarm.learner.task import Batch, TextTask
 
@@ -78,3 +80,27 @@ class MoeTask(TextTask):
                 time.sleep(_PAUSE_S)
                 continue
             return loss + auxiliary_loss(module, self._moe) if module.training else loss
+
+
+class ByteTrainer:
+    """Implements `moe.training.Trainer`."""
+
+    def __init__(self, run: RunSpec, network: RemoteExperts) -> None:
+        self._run = run
+        self._network = network
+        self.layers: Sequence[LayerStats] = ()
+        self.steps_failed = 0
+
+    def build_learner(self, text: RunText | None, *, salt: bytes, device: str) -> Learner:
+        run = self._run
+        network = self._network
+        task = MoeTask(run, text, network, failed=self._step_failed, overflows=network.overflows)
+        learner = Learner(run, task, task.batches(0, salt=salt), seed=run.seed, device=device)
+        self.layers = [mixture.stats for mixture in mixtures(learner.hosted.module)]
+        return learner
+
+    def leave(self) -> None:
+        """A step in flight continues with the experts that remain."""
+
+    def _step_failed(self, error: TooFewExpertsError) -> None:
+        self.steps_failed += 1

@@ -274,6 +274,8 @@ class ModeInfo:
     """
     name_in_model: str = ""
     """Hook: (part, name) -> the parameter's name in the full model. Empty keeps names unchanged."""
+    assemble_parts: str = ""
+    """Hook in place of `name_in_model`: (run, checkpoints by part) -> the full model's parameters."""
     build_exported: str = ""
     """Hook that imports torch: (metadata, tensors) -> nn.Module, for an export with settings under the
     mode's name. Raises swarm.export.single_file.ExportError. Empty uses the run's model as is.

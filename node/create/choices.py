@@ -95,6 +95,10 @@ class Choices:
         return self.mode or ("pipeline" if self.stages else "collective")
 
     @property
+    def has_remote_experts(self) -> bool:
+        return self.run_mode == "moe"
+
+    @property
     def data_feature(self) -> Feature:
         return Feature.OWN_DATA if self.own_data else Feature.SHARED_DATA
 

@@ -50,6 +50,10 @@ _RULES: Final = (
     _Need(lambda c: c.own_data, "--own-data", Feature.OWN_DATA),
     _Need(lambda c: c.fedprox, "--fedprox", Feature.SHARED_MODEL),
     _Need(lambda c: c.members, "--members", Feature.SHARED_MODEL),
+    _Refuse(
+        lambda c: c.has_remote_experts and (c.stages or c.tflops),
+        "--mode moe has no stages, so it excludes --stages, --tflops and --memory with several sizes",
+    ),
     _Need(lambda c: len(c.memory) > 1, "--memory with several sizes", Feature.SPLIT_MODEL),
     _Refuse(lambda c: c.tflops and not c.stages, "--tflops with one speed requires --stages"),
     _Need(lambda c: c.tflops, "--tflops", Feature.SPLIT_MODEL),
@@ -58,7 +62,18 @@ _RULES: Final = (
     _Need(lambda c: c.upload, "--upload", Feature.UPLOAD),
     # The model
     _Refuse(lambda c: c.tokenizer and not c.size, "--tokenizer requires --size"),
-    _Refuse(lambda c: c.moe and not c.size, "--moe requires --size"),
+    _Refuse(
+        lambda c: c.moe and not c.size and (c.model or not c.has_remote_experts),
+        "--moe requires --size",
+    ),
+    _Refuse(
+        lambda c: c.has_remote_experts and c.size and not c.moe,
+        "--mode moe with --size requires --moe N, the number of experts per layer",
+    ),
+    _Refuse(
+        lambda c: c.has_remote_experts and c.rank,
+        "--mode moe trains whole experts, so it excludes --lora; --stages N splits a model with adapters",
+    ),
     _Refuse(
         lambda c: c.size and (c.model or c.rank),
         "--size creates a new model, so it excludes --model and --lora",

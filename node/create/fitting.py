@@ -41,8 +41,9 @@ def fitted_draft(
     fitter = Fitter(
         run_of=lambda setup: draft_of(setup).run(),
         machines=list(map(Machine, choices.memory)) or [usable_machine(load({}).config)],
-        pretrained=found.has_weights,
-        may_split=bool(modes_with(Feature.NEW, Feature.SPLIT_MODEL, choices.data_feature)),
+        pretrained=found.has_weights and not choices.has_remote_experts,
+        may_split=not choices.has_remote_experts
+        and bool(modes_with(Feature.NEW, Feature.SPLIT_MODEL, choices.data_feature)),
         speeds=choices.unequal_speeds,
     )
     setup = fitter.choose(Setup.of(choices), say)

@@ -11,6 +11,7 @@ from murmura.node.create.choices import Choices
 from murmura.node.create.design import Design, Work
 from murmura.node.create.draft import Commented, Table
 from murmura.node.create.findings import Findings
+from murmura.node.create.remote_experts import moe_table
 
 _SMALL_MODEL: Final = 500_000
 _USUAL_MEMBERS: Final = 3
@@ -166,6 +167,9 @@ MODE_TABLES: Final = {
     ),
     "gossip": ModeTable(
         _gossip, "each node trains a full copy of the model and averages with its neighbours"
+    ),
+    "moe": ModeTable(
+        moe_table, "each node hosts some of the experts, and trains a copy of the rest"
     ),
     "pipeline": ModeTable(_pipeline, "the model is split into stages, and each node hosts one"),
     "routed": ModeTable(

@@ -21,6 +21,7 @@ from murmura.node.create.findings import Findings
 from murmura.node.create.fitting import fitted_draft
 from murmura.node.create.method import with_method
 from murmura.node.create.owners import security_table
+from murmura.node.create.remote_experts import check_experts, with_hosts
 from murmura.node.errors import ConfigError
 from murmura.node.host.container import cores_available
 from murmura.protocols.run.spec import RUN_BYTES_MAX
@@ -43,6 +44,8 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
     security = security_table(choices, say)
     try:
         model = _open_model(choices, say)
+        if model and choices.has_remote_experts:
+            check_experts(model.spec)
         found = _survey(pattern, choices, model, say)
         draft = fitted_draft(choices, found, model, say) if model else draft_run(choices, found)
     except DataError as error:
@@ -53,6 +56,8 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
         draft = with_method(draft, found, choices.upload, say)
     if choices.stages > 1:
         draft = with_copies(draft, choices, found, say)
+    if model and choices.has_remote_experts:
+        draft = with_hosts(draft, choices, say)
     if security:
         draft = draft.with_keys("security", security)
     run = draft.run()

@@ -70,6 +70,8 @@ def write_model(
         if info.check_export:
             resolve_name(info.check_export)(run, model.parameters)
         return write_export(path, run, model, options)
+    except CheckpointRefusedError as error:  # of parameters that are loaded on demand
+        raise explained(error) from error
     except (DataError, ExportError) as error:
         raise NodeError(str(error)) from error
     except OSError as error:
@@ -107,9 +109,11 @@ def _candidates(
 
 def _load(run: RunSpec, parts: Sequence[Checkpoint], needed: Sequence[str]) -> StoredModel:
     step = parts[0].manifest.version
-    present = {part.manifest.part for part in parts}
+    present = {part.manifest.part: part for part in parts}
     if missing := [name for name in needed if name not in present]:
         raise PartsMissingError(step, missing)
+    if assemble := info_of(run.mode).assemble_parts:
+        return StoredModel(step, resolve_name(assemble)(run, present))
     naming = info_of(run.mode).name_in_model
     name_of = resolve_name(naming) if naming else lambda part, name: name
     dtype = getattr(torch, run.model.dtype) if any(map(is_compact, parts)) else None

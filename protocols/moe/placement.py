@@ -73,6 +73,7 @@ from murmura.protocols.moe.view import HostRecord
 TICK_S: Final = 0.5
 LOOK_AGAIN_S: Final = 1.0
 """Minimum interval between lookups, however many callers report newer generations."""
+START_S: Final = 30.0
 REBALANCE_S: Final = 3.0
 HAND_OVERS_MAX: Final = 4
 """Maximum concurrent handovers. Each freezes an expert."""
@@ -105,6 +106,8 @@ class Placement:
       rng: samples the low bits of generations, and must differ between hosts.
       orphan_after_s: how long an expert must be without a host before it is adopted.
       patience_s: how long each candidate has to adopt it before the next one may.
+      starts_evenly: create only this node's share of `nodes_to_start`, unless the others create none
+        for `START_S`. The whole model may not fit, and rebalancing is slow.
     """
 
     me: PeerID
@@ -127,6 +130,7 @@ class Placement:
     taken_over: int = 0
     taken_back: int = 0
     membership: Membership = field(default_factory=Membership)
+    starts_evenly: bool = field(default=False, kw_only=True)
     _host_records: Mapping[ExpertUID, Sequence[HostRecord]] | None = None
     _memory: dict[ExpertUID, Memory] = field(init=False)
     _busy: dict[ExpertUID, str] = field(default_factory=dict)
@@ -138,6 +142,9 @@ class Placement:
     _rebalance_at_s: float = 0.0
     _begun: bool = False
     _left: bool = False
+    _uncreated: int = 0
+    _creating_s: float = 0.0
+    """When the number of experts that never had a host last changed."""
 
     def __post_init__(self) -> None:
         self._memory = {uid: Memory() for uid in self.uids}
@@ -339,6 +346,7 @@ class Placement:
     def _take(self, now_s: float, orphans: Sequence[ExpertUID]) -> Sequence[Effect]:
         capacities = self._live_capacities()
         orders = assign(orphans, capacities, self._loads(), total=len(self.uids))
+        share = self._first_share(now_s)
         effects: list[Effect] = []
         for uid, order in orders.items():
             memory = self._memory[uid]
@@ -346,12 +354,28 @@ class Placement:
             waited_s = now_s - memory.missing_since_s - self.orphan_after_s
             if waited_s < 0 or uid in self._busy or not order:
                 continue
+            if not memory.epoch and share is not None:
+                if order[0] == self.me and len(self.own) + len(self._busy) < share:
+                    effects.append(self._find(uid))
+                continue
             if memory.last_host in self.membership.false_until_s:
                 order = [self.me]  # the others see that it has a host
             turn = int(waited_s / self.patience_s) + memory.failed
             if order[turn % len(order)] == self.me and self._has_capacity:
                 effects.append(self._find(uid))
         return effects
+
+    def _first_share(self, now_s: float) -> int | None:
+        """Return how many experts to have while the nodes create them; None if there is no limit."""
+        if not self.starts_evenly:
+            return None
+        uncreated = sum(not memory.epoch for memory in self._memory.values())
+        if uncreated != self._uncreated:
+            self._uncreated = uncreated
+            self._creating_s = now_s
+        if now_s >= self._creating_s + START_S:
+            return None
+        return min(self.capacity, math.ceil(len(self.uids) / self.nodes_to_start))
 
     @property
     def _has_capacity(self) -> bool:

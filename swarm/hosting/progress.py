@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias, TypeVar
 
 from murmura.protocols.shown import duration
 from murmura.swarm.hosting.errors import StepInterruptedError
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from torch import nn
 
 Direction: TypeAlias = Literal["forward", "backward"]
+Result = TypeVar("Result")
 
 _SHORT_S: Final = 0.05
 """Layers reached within this time have a short backward pass too, and are spared the cost of a hook."""
@@ -144,6 +145,20 @@ def check_interrupt() -> None:
     """Mark a point at which the current task may safely be abandoned. Raises StepInterruptedError."""
     if (activity := _current.activity) is not None:
         activity.check_interrupt()
+
+
+def in_current_task(work: Callable[..., Result]) -> Callable[..., Result]:
+    """Wrap work for another thread, so that it advances the current task and is interrupted with it."""
+    activity = _current.activity
+
+    def wrapped(*args: object) -> Result:
+        _current.activity = activity
+        try:
+            return work(*args)
+        finally:
+            _current.activity = None
+
+    return wrapped
 
 
 @contextmanager

@@ -73,13 +73,18 @@ def in_file(elements: int, dtype: torch.dtype, folder: Path | None) -> Tensor:
     byte_count = elements * dtype.itemsize
     if folder is not None:
         try:
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            with tempfile.TemporaryFile(dir=folder) as file:
-                reserve(file.fileno(), 0, byte_count, on_block=advance)
-                return _register(mmap.mmap(file.fileno(), byte_count)).view(dtype)
+            return new_file(byte_count, folder).view(dtype)
         except OSError as error:
             log.warning("temporary state stays in memory: bytes=%d reason=%s", byte_count, error)
     return torch.empty(elements, dtype=dtype)
+
+
+def new_file(byte_count: int, folder: Path) -> Tensor:
+    """Return uninitialized bytes in a file in `folder`. Raises OSError."""
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with tempfile.TemporaryFile(dir=folder) as file:
+        reserve(file.fileno(), 0, byte_count, on_block=advance)
+        return _register(mmap.mmap(file.fileno(), byte_count))
 
 
 def offloaded(elements: int, dtype: torch.dtype, folder: Path | None) -> Tensor:

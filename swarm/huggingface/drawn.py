@@ -14,13 +14,18 @@ from murmura.swarm.models.initial import fill_uniform
 _USUAL_DEVIATION: Final = 0.02
 
 
+def deviation_of(config: Any) -> float:
+    """Return the standard deviation of a model's initial matrices."""
+    return float(getattr(config, "initializer_range", 0.0) or _USUAL_DEVIATION)
+
+
 def redraw(module: nn.Module, other: nn.Module, config: Any, seed: int) -> None:
     """Replace random parameters with ones that have the same bits on every machine.
 
     Args:
       other: initialized with another seed. Parameters that are equal in both, such as norms, stay.
     """
-    deviation = float(getattr(config, "initializer_range", 0.0) or _USUAL_DEVIATION)
+    deviation = deviation_of(config)
     others = dict(other.named_parameters())
     for name, parameter in module.named_parameters():
         advance()

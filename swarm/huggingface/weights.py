@@ -38,7 +38,7 @@ class Weights:
 
         self._network = network
         self._folder = files[0].parent
-        with _reading(self._folder):
+        with reading(self._folder):
             self._files = {key: file for file in map(TensorReader, files) for key in file.entries}
         rules = get_model_conversion_mapping(network)
         renamings = [rule for rule in rules if isinstance(rule, loading.WeightRenaming)]
@@ -85,7 +85,7 @@ class Weights:
 
     def _read(self, key: str) -> Tensor:
         check_interrupt()
-        with _reading(self._folder):
+        with reading(self._folder):
             return self._files[key].read(key)
 
     def _misfit(self, reason: str) -> DataError:
@@ -136,7 +136,8 @@ def _ends(network: Any) -> tuple[nn.Module, nn.Module]:
 
 
 @contextmanager
-def _reading(folder: Path) -> Iterator[None]:
+def reading(folder: Path) -> Iterator[None]:
+    """Turn a failure to read a directory's weights into a DataError."""
     try:
         yield
     except (SafetensorError, OSError) as error:

@@ -49,6 +49,17 @@ class Snapshot:
         """Copy and hash named tensors: about 1 s per GB. A large copy is spooled in `folder`."""
         return Packed.of(tensors, folder).hashed(part, version, chunk_bytes)
 
+    def on_disk(self, folder: Path) -> Snapshot:
+        """Return a copy that is spooled in `folder`, or this snapshot if the disk is full."""
+        try:
+            spooled = spool.new_file(self.data.nbytes, folder)
+        except OSError:
+            return Snapshot(self.manifest, self.data)
+        data = spooled.numpy()
+        data[:] = self.data
+        spool.release(spooled)
+        return Snapshot(self.manifest, data.data.toreadonly(), spooled)
+
     def chunk(self, index: int) -> memoryview:
         """Return the bytes of one chunk, no copy. Raises LocalProtocolError for one that does not exist."""
         if not 0 <= index < len(self.manifest.chunks):

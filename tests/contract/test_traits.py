@@ -23,6 +23,8 @@ PRETRAINED = {
     "tied": False,
 }
 ADAPTED = PRETRAINED | {"lora": {"rank": 2, "alpha": 4.0, "targets": ["q_proj"]}}
+MIXTURE = PRETRAINED | {"mixture": {"experts": 2, "active": 2, "parameters": 144}}
+EXPERTS = {"grid": [2], "hidden": 1}
 SHARED = {"kind": "examples", "pattern": "rows", "sha256": SHA256}
 SHARDS = {"kind": "shards", "sha256": SHA256, "tokens_per_mb": {"text": 1}, "training_tokens": 1000}
 USES = {
@@ -40,6 +42,8 @@ ALSO_NEEDS = {
     ("collective", Feature.SHARDS): {"recipe": "pretraining"},
     ("gossip", Feature.SHARDS): {"recipe": "pretraining", "one_model": True},
     ("collective", Feature.VERIFICATION): {"aggregate": "clip", "local_steps": 4},
+    ("moe", Feature.HUGGING_FACE): EXPERTS,
+    ("moe", Feature.SHARDS): EXPERTS | {"recipe": "pretraining"},
 }
 
 
@@ -52,7 +56,8 @@ def run_using(mode, feature):
         "model": {} if has(Feature.FULL_TRAINING) else ADAPTED,
         mode: ALSO_NEEDS.get((mode, feature), {}),
     }
-    return simplest | USES[feature]
+    plain = simplest | USES[feature]
+    return plain | {"model": MIXTURE} if "grid" in plain[mode] else plain
 
 
 @pytest.mark.parametrize("feature", USES, ids=lambda feature: feature.name)

@@ -11,6 +11,7 @@ import trio
 from murmura.moe.layer import RemoteMixtureOfExperts
 from murmura.protocols.moe.messages import Backward, Stepped
 from tests.devices.card import NAME
+from tests.moe.huggingface.team import error_of, plain_run, play
 from tests.moe.nodes import GRID, PATIENT, SGD, WIDTH, expert_of, in_thread, nodes, until_known
 from tests.moe.test_server import FORWARD, UID, ask, refused, rows
 
@@ -73,3 +74,14 @@ def test_a_full_gpu_answers_busy_until_there_is_room(card):
             assert (await ask(asker, host, *call))[0] == Stepped(1, 1)
 
     trio.run(main)
+
+
+def test_overlapping_microbatches_and_their_experts_can_share_a_gpu(card, tmp_path):
+    run = plain_run(tmp_path)
+
+    async def script(team):
+        return (await in_thread(team.train_step))[1]
+
+    on_gpu = play(run, script, owners=(0, 0, 0, 0), device=NAME)
+    for name, wanted in play(run, script, owners=(0, 0, 0, 0)).items():
+        assert error_of(on_gpu[name], wanted) < 0.02, name

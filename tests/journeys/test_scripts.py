@@ -81,7 +81,7 @@ def test_diloco_peers_print_equal_hashes(machines):
 
 
 def test_a_trainer_learns_with_remote_experts(machines):
-    save_server, save_trainer, *starts = commands("docs/tutorial-moe.md")
+    save_server, save_trainer, *starts = commands("docs/tutorial-moe.md", "Try it")
     machines[0].run(save_server)
     machines[0].run(save_trainer)
     *_, trainer = start_all(machines[0], *(command + LOCAL for command in starts))

@@ -114,7 +114,7 @@ from murmura.protocols.run.traits import Feature, modes_with
     type=click.IntRange(4, 256),
     metavar="N",
     help="Make the model of --size a mixture (qwen3_moe) with N experts per layer, e.g. 16."
-    " The size includes all experts.",
+    " The size includes all experts. With --mode moe, it also applies to the built-in model.",
 )
 @click.option(
     "--tokenizer",

@@ -62,6 +62,27 @@ def test_nodes_that_start_together_share_the_grid_out() -> None:
     assert not w.lost
 
 
+@pytest.mark.parametrize("delay_s", [1, 7, 13, 50])
+def test_with_an_even_start_no_node_ever_has_more_than_its_share(delay_s: int) -> None:
+    w = World(0, UIDS, seed=1, start=3)
+    for name in ("n0", "n1", "n2"):
+        w.run(delay_s)
+        w.join(name).core.starts_evenly = True
+    for _ in range(20):
+        w.run(1)
+        assert max(len(node.experts) for node in w.nodes.values()) <= 6
+    assert_each_has_one_host(w)
+
+
+def test_an_even_start_does_not_wait_forever_for_a_node_that_creates_nothing() -> None:
+    w = world(nodes=3)
+    for node in w.nodes.values():
+        node.core.starts_evenly = True
+    node.core.orphan_after_s = 1e9
+    w.run(60)
+    assert_each_has_one_host(w)
+
+
 def test_experts_of_a_killed_node_are_adopted_with_what_their_last_snapshot_knew() -> None:
     w = world()
     w.run(30)

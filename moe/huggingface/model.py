@@ -1,0 +1,147 @@
+"""Builds the trunk of a `qwen3_moe` model, and single experts. Neither allocates the other."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final
+
+import torch
+import torch.nn.functional as F
+from torch import Tensor, nn
+
+from murmura.protocols.moe.settings import layer_of
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.causal_lm import PREFIX, CausalLm, open_weights, skeleton
+from murmura.swarm.huggingface.drawn import deviation_of
+from murmura.swarm.huggingface.mixture import Balance
+from murmura.swarm.huggingface.weights import fill, reading
+from murmura.swarm.model_files.config import open_config
+from murmura.swarm.model_files.folder import has_weights, weight_files
+from murmura.swarm.models.footprint import Activations, whole
+from murmura.swarm.models.initial import fill_uniform
+from murmura.swarm.state.tensor_file import TensorReader
+
+MATRICES: Final = {"gate_up_proj": ("gate_proj", "up_proj"), "down_proj": ("down_proj",)}
+"""An expert's parameters, each with the published matrices that it joins."""
+
+
+def experts_path(layer: int) -> str:
+    """Return the name of a layer's experts in the library's model."""
+    return f"model.layers.{layer}.mlp.experts"
+
+
+class GatedExpert(nn.Module):
+    """One slice of the library's stacked experts."""
+
+    gate_up_proj: Tensor
+    down_proj: Tensor
+
+    def __init__(self, matrices: Mapping[str, Tensor]) -> None:
+        super().__init__()
+        # While any thread builds a `skeleton`, registering a parameter moves it to the meta device.
+        self._parameters.update({name: nn.Parameter(matrix) for name, matrix in matrices.items()})
+
+    def forward(self, x: Tensor) -> Tensor:
+        gate, up = F.linear(x, self.gate_up_proj).chunk(2, dim=-1)
+        return F.linear(F.silu(gate) * up, self.down_proj)
+
+
+class ExpertSource:
+    """The initial experts, from a model's files or from the seed. Raises DataError."""
+
+    def __init__(self, model: HuggingFaceSpec, seed: int) -> None:
+        self._folder = Path(model.folder).expanduser()
+        self._seed = seed
+        config = open_config(self._folder)
+        _check_architecture(config)
+        self._deviation = deviation_of(config)
+        hidden = config.moe_intermediate_size
+        self._shapes = {
+            "gate_up_proj": (2 * hidden, model.width),
+            "down_proj": (model.width, hidden),
+        }
+        with reading(self._folder):
+            files = map(TensorReader, weight_files(self._folder, model.files))
+            self._files = {key: file for file in files for key in file.entries}
+        if self._files:
+            for layer, index in itertools.product(range(model.layers), range(config.num_experts)):
+                self._check_stored(f"{experts_path(layer)}.{index}")
+
+    def build(self, uid: ExpertUID) -> GatedExpert:
+        path = f"{experts_path(layer_of(uid))}.{uid.place[0]}"
+        return GatedExpert({name: self._matrix(path, name) for name in MATRICES})
+
+    def _matrix(self, path: str, name: str) -> Tensor:
+        if self._files:
+            with reading(self._folder):
+                return torch.cat([self._files[key].read(key) for key in _keys(path, name)]).float()
+        matrix = torch.empty(self._shapes[name])
+        fill_uniform(matrix, name=f"{path}.{name}", deviation=self._deviation, seed=self._seed)
+        return matrix
+
+    def _check_stored(self, path: str) -> None:
+        for name, (rows, columns) in self._shapes.items():
+            shape = [rows // len(MATRICES[name]), columns]
+            for key in _keys(path, name):
+                if key not in self._files or self._files[key].entries[key]["shape"] != shape:
+                    raise DataError(
+                        f"the weights in {self._folder} lack {key} of shape {shape}: mode moe reads"
+                        " each expert by itself, from the layout that save_pretrained writes"
+                    )
+
+
+def _keys(path: str, name: str) -> list[str]:
+    return [f"{path}.{published}.weight" for published in MATRICES[name]]
+
+
+def _check_architecture(config: Any) -> None:
+    if config.model_type != "qwen3_moe":
+        problem = f"this model is of type {config.model_type!r}"
+    elif config.mlp_only_layers or config.decoder_sparse_step != 1 or not config.num_experts:
+        problem = "some layers of this model have none"
+    elif config.hidden_act != "silu":
+        problem = f"those of this model use {config.hidden_act!r} instead of SiLU"
+    else:
+        return
+    raise DataError(
+        f"mode moe distributes the experts of qwen3_moe models, but {problem}: use another mode"
+    )
+
+
+def build_trunk(model: HuggingFaceSpec, seed: int, experts: Callable[[int], nn.Module]) -> CausalLm:
+    """Build the model with `experts(layer)` in place of each layer's experts. Raises DataError."""
+    folder = Path(model.folder).expanduser()
+    network = skeleton(open_config(folder, tied=model.tied))
+    for layer in range(model.layers):
+        network.set_submodule(experts_path(layer), experts(layer))
+    if has_weights(folder, model.files):
+        fill(network, open_weights(folder, model.files, network), None)
+    else:
+        fill(network, _Initial(network, seed), None)
+    trunk = CausalLm(network).train()
+    trunk.balance = Balance.of(model)
+    sizes = Activations.of(model, whole(model))
+    # Recomputing a layer would call its hosts again, so all count as one block that is kept.
+    trunk.activations = replace(sizes, layers=0, layer_bytes=(sizes.layers + 1) * sizes.layer_bytes)
+    return trunk
+
+
+@dataclass(frozen=True, slots=True)
+class _Initial:
+    """The weights that the trunk of a whole model gets from this seed."""
+
+    network: Any
+    seed: int
+
+    def __getitem__(self, name: str) -> Tensor:
+        weight = torch.empty(self.network.get_parameter(name).shape)
+        if weight.dim() == 1:
+            return weight.fill_(0.0 if name.endswith(".bias") else 1.0)
+        deviation = deviation_of(self.network.config)
+        fill_uniform(weight, name=PREFIX + name, deviation=deviation, seed=self.seed)
+        return weight

@@ -1,0 +1,169 @@
+"""One round of calls to the hosts of a layer's experts. Runs in the event loop."""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+from torch import Tensor
+
+from murmura.moe.huggingface.rows import Result, Rows
+from murmura.moe.layer_host import LayerHost
+from murmura.moe.network import BACKWARD, FORWARD, Answered
+from murmura.moe.peer import ExpertPeer
+from murmura.moe.spot_check import ROWS_CHECKED, SpotChecker
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.dispatch import ELSEWHERE, Absent, kind_of
+from murmura.protocols.moe.layer_calls import LAYER_SERVICE, SKIPPED, LayerCall, LayerReply
+from murmura.protocols.moe.messages import Output
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.schema import encode
+from murmura.protocols.untrusted import decode_untrusted
+from murmura.swarm.calls import CALL_FAILURES, Answer, CallError, Refusal, WireTensor
+from murmura.swarm.resources import Resources
+
+log = logging.getLogger(__name__)
+
+_BYTES_PER_S_MIN: Final = 64 * 1024
+_LOOK_S: Final = 1.0
+_CHECKED_WEIGHT_MIN: Final = 0.05
+"""Dividing an output by a smaller weight would magnify its rounding."""
+
+
+@dataclass(slots=True)
+class Exchange:
+    """One host's share of a layer. It has a result once the call has succeeded."""
+
+    host: PeerID
+    call: LayerCall
+    rows: Rows
+    result: Result | None = None
+    versions: Sequence[int] = ()
+    overflows: bool = False
+    """This node's own experts gave values that are not finite. A peer is not believed."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LayerCalls:
+    me: PeerID
+    peer: ExpertPeer
+    local: LayerHost
+    resources: Resources
+    checker: SpotChecker
+    suspect: Callable[[PeerID], None]
+    """Has a host probed, and its experts adopted if it is down."""
+    deadline_s: float
+
+    async def hosts(self, layer: int) -> dict[PeerID, dict[int, int]]:
+        """Return the usable hosts, each with the generations of its experts by their index."""
+        now_s = trio.current_time()
+        hosts: dict[PeerID, dict[int, int]] = defaultdict(dict)
+        for index, uid in enumerate(self.local.uids[layer]):
+            for record in self.peer.dispatch.usable(self.peer.view.hosts(uid, now_s)[:1], now_s):
+                hosts[record.peer][index] = record.epoch
+        return hosts
+
+    async def run(self, exchanges: Sequence[Exchange]) -> None:
+        """Make the calls in parallel."""
+        async with trio.open_nursery() as nursery:
+            for exchange in exchanges:
+                nursery.start_soon(
+                    self._here if exchange.host == self.me else self._remote, exchange
+                )
+        self.peer.network.asked += len(exchanges)
+        self.peer.network.absent += sum(exchange.result is None for exchange in exchanges)
+
+    async def _here(self, exchange: Exchange) -> None:
+        try:
+            reply, exchange.result = await self.local.apply(exchange.call, exchange.rows)
+            exchange.versions = reply.versions
+        except Refusal as refusal:
+            exchange.overflows = refusal.reply.code == "diverged"
+
+    async def _remote(self, exchange: Exchange) -> None:
+        wires = await self.resources.codec.run_own(self.local.codec.encode_rows, exchange.rows)
+        kind = kind_of(BACKWARD if exchange.call.backward else FORWARD, exchange.rows.x.nbytes)
+        began_s = trio.current_time()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._cancel_if_down, exchange, kind, nursery.cancel_scope)
+            try:
+                await self._ask(exchange, wires)
+                self.peer.dispatch.answered(exchange.host, kind, trio.current_time() - began_s)
+            except CALL_FAILURES as error:
+                self._failed(exchange, error)
+            nursery.cancel_scope.cancel()
+
+    async def _cancel_if_down(self, exchange: Exchange, kind: str, call: trio.CancelScope) -> None:
+        """No other node has these experts, so a late host is probed, and awaited while it is up."""
+        await trio.sleep(self.peer.dispatch.deadline_s(exchange.host, kind))
+        uid = self._uids(exchange)[0]
+        while any(r.peer == exchange.host for r in self.peer.view.hosts(uid, trio.current_time())):
+            self.suspect(exchange.host)
+            await trio.sleep(_LOOK_S)
+        call.cancel()
+
+    async def _ask(self, exchange: Exchange, wires: Sequence[WireTensor]) -> None:
+        caller = self.resources.caller
+        answer = await caller.call(
+            exchange.host,
+            LAYER_SERVICE,
+            encode(exchange.call),
+            wires,
+            deadline_s=self.deadline_s,
+            rate_min=_BYTES_PER_S_MIN,
+        )
+        with caller.guard.blaming(exchange.host):
+            sample = await self.resources.codec.run_own(self._take_untrusted, exchange, answer)
+        for uid in self._uids(exchange):
+            self.checker.responded(uid, exchange.host)
+        if sample is not None:
+            self.checker.answered(*sample)
+
+    def _take_untrusted(self, exchange: Exchange, answer: Answer) -> tuple[Answered, Tensor] | None:
+        """Store the result, and return a sample for spot checks. On the codec thread."""
+        exchange.versions = decode_untrusted(LayerReply, answer.message).versions
+        if len(exchange.versions) != len(exchange.call.experts):
+            raise RemoteProtocolError("a reply must have one version per expert")
+        exchange.result = self.local.codec.result_untrusted(answer.tensors, exchange.rows)
+        return None if exchange.call.backward else self._sample(exchange, exchange.result.values)
+
+    def _sample(self, exchange: Exchange, y: Tensor) -> tuple[Answered, Tensor] | None:
+        """Return one expert's output and input, from rows that use no other expert of its host."""
+        rows = exchange.rows
+        used = rows.choices != SKIPPED
+        is_plain = (
+            used & (used.sum(dim=1, keepdim=True) == 1) & (rows.weights > _CHECKED_WEIGHT_MIN)
+        )
+        if not (candidates := rows.choices[is_plain].tolist()):
+            return None
+        expert = secrets.choice(candidates)
+        index, slots = (is_plain & (rows.choices == expert)).nonzero()[:ROWS_CHECKED].T
+        place = exchange.call.experts.index(expert)
+        output = Output(exchange.call.generations[place], exchange.versions[place])
+        unweighted = y[index] / rows.weights[index, slots, None]
+        return Answered(self._uids(exchange)[place], exchange.host, unweighted, output), rows.x[
+            index
+        ]
+
+    def _failed(self, exchange: Exchange, error: Exception) -> None:
+        why: Absent = "wrong" if isinstance(error, RemoteProtocolError) else "gone"
+        if isinstance(error, CallError):
+            why = "elsewhere" if error.code in ELSEWHERE else "busy"
+        log.debug("layer call failed: peer=%s why=%s reason=%s", exchange.host, why, error)
+        uids = self._uids(exchange)
+        for uid in uids:
+            self.checker.absent(uid, exchange.host)
+        then = self.peer.dispatch.absent(exchange.host, why, trio.current_time())
+        if then.suspect:
+            self.suspect(exchange.host)
+        if then.refresh:
+            self.peer.search.look_again(uids[0])
+
+    def _uids(self, exchange: Exchange) -> list[ExpertUID]:
+        return [self.local.uids[exchange.call.layer][index] for index in exchange.call.experts]

@@ -1,0 +1,39 @@
+"""docs/tutorial-moe.md: two nodes share a mixture's experts, and either can use the result."""
+
+import pytest
+
+from tests.journeys.pages import commands
+from tests.journeys.steps import MODEL, finish, stop
+from tests.journeys.test_pretraining import transformers_loss, write_corpus
+from tests.swarm.data.shards.corpora import write_tokenizer
+
+pytestmark = pytest.mark.process
+
+
+def test_two_machines_train_a_mixture_that_neither_holds(machines):
+    page = "docs/tutorial-moe.md"
+    new, start, invite, join, experts, export = commands(
+        page, "A mixture of experts across machines"
+    )
+    founder, joiner = machines
+    text = write_corpus(founder.home / "corpus")
+    write_tokenizer(founder.home / MODEL)
+
+    small = new.replace("150M --moe 16", "100k --moe 4 --passes 0.3 --batch 8")
+    founder.run(small.replace("--members 3", "--members 2"))
+    first = founder.start(start)
+    first.expect("murmura invite|murmura1")
+    second = joiner.start(join, founder.run(invite).strip())
+    reported = finish(first, second)
+
+    for machine in machines:
+        status = machine.training()
+        assert status["experts_hosted"] == status["experts"] // 2
+        assert status["parameters_in_memory"] < 0.7 * status["parameters"]
+    assert "ffn1" in founder.run(experts)
+    founder.run(export)
+    continued = founder.run("murmura generate model/ 'Dear friend,' --temperature 0")
+    assert "oss" in joiner.run("murmura eval --limit 2")
+    stop(first, second)
+    assert transformers_loss(founder, text) == pytest.approx(reported, rel=0.01)
+    assert "the apples are ripe" in continued

@@ -1,0 +1,168 @@
+"""A trunk with experts on three nodes, compared with the library's whole model."""
+
+import itertools
+import math
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+import torch
+import trio
+from hypothesis import given, seed, settings
+from hypothesis import strategies as st
+
+from murmura.moe.huggingface.rows import _CODECS, RowCodec, Rows
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.moe.layer_calls import (
+    BackwardPass,
+    LayerCall,
+    Microbatch,
+)
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.swarm.averaging.codecs import CODECS
+from murmura.swarm.calls import Answer
+from murmura.swarm.hosting.errors import StepInterruptedError
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import open_task
+from murmura.swarm.tensors.wire import to_wire
+from tests.moe.huggingface.team import error_of, plain_run, play
+from tests.moe.nodes import PATIENT, in_thread
+
+pytestmark = pytest.mark.trio
+
+
+@pytest.fixture(scope="module")
+def run(tmp_path_factory):
+    return plain_run(tmp_path_factory.mktemp("run"))
+
+
+@pytest.mark.parametrize("rows_max", [1000, 20])
+def test_a_step_equals_that_of_the_whole_model(run, rows_max, monkeypatch):
+    """Without rounding, which may change a router's choice."""
+    monkeypatch.setitem(_CODECS, "int8", CODECS["float32"])
+
+    async def script(team):
+        team.client.rows_max = rows_max
+        return await in_thread(team.train_step)
+
+    # Both hosts get a call for any few rows, and so count all sequences.
+    loss, parameters = play(run, script, owners=(0, 0, 1, 1))
+    task = open_task(run)
+    whole = Learner(run, task, task.batches(0, salt=b""), seed=run.seed)
+    before = whole.hosted.parameters()
+    assert loss == pytest.approx(whole.train_batch().loss, rel=1e-5)
+    assert set(parameters) == set(before)
+    for name, after in whole.hosted.parameters().items():
+        assert error_of(parameters[name] - before[name], after - before[name]) < 1e-3, name
+
+
+@pytest.mark.parametrize("activations", ["int8", "bfloat16"])
+def test_a_row_goes_once_to_a_host_with_two_of_its_experts(run, activations):
+    async def script(team):
+        bodies = []
+
+        async def answer(incoming):
+            bodies.append((incoming.tensors[2].spec.dtype, incoming.tensors[2].spec.shape))
+            return await team.hosts[1].answer(incoming)
+
+        await team.answer_with(1, answer)
+        rows = team.rows(1, 2)
+        y, _ = await in_thread(team.client.forward, 0, rows)
+        assert bodies == [(activations, (rows.x.numel(),))]
+        assert error_of(y, sum(team.expert(i).hosted.module(rows.x) for i in (1, 2)) / 2) < 0.03
+
+    play(replace(run, table=replace(run.table, activations=activations)), script)
+
+
+def test_a_microbatch_computes_while_another_waits(run):
+    """The host answers only in pairs, in the forward and in the backward pass."""
+
+    async def script(team):
+        pairs = [trio.Event() for _ in range(2 * run.model.layers)]
+        calls = itertools.count()
+
+        async def answer(incoming):
+            pair, is_second = divmod(next(calls), 2)
+            if is_second:
+                pairs[pair].set()
+            await pairs[pair].wait()
+            return await team.hosts[1].answer(incoming)
+
+        await team.answer_with(1, answer)
+        await in_thread(team.train_step)
+        assert all(pair.is_set() for pair in pairs)
+
+    play(run, script, owners=(1, 1, 1, 1))
+
+
+def test_a_pass_blames_a_wrong_answer_and_waits_for_the_next_host(run):
+    async def script(team):
+        async def answer(incoming):
+            await team.host(1, team.expert(3).uid, generation=2)
+            return Answer({"versions": [0]}, [to_wire(torch.zeros(3))])
+
+        await team.answer_with(2, answer)
+        rows = team.rows(1, 3)
+        y, _ = await in_thread(team.client.forward, 0, rows)
+        assert error_of(y, sum(team.expert(i).hosted.module(rows.x) for i in (1, 3)) / 2) < 0.03
+        assert set(team.nodes[0].guard.faults()) == {team.nodes[2].me}
+        answered, x = team.checker.answered.call_args.args
+        assert answered.uid == team.expert(3).uid
+        assert error_of(answered.y, team.expert(3).hosted.module(x)) < 0.03
+
+    play(run, script)
+
+
+def test_a_leaving_or_diverged_trainer_does_not_wait_for_a_missing_expert(run):
+    async def script(team):
+        team.nodes[2].peer.server.remove(team.expert(3).uid)
+        rows = team.rows(1, 3)
+        y, _ = await in_thread(team.client.forward, 0, replace(rows, x=rows.x * math.inf))
+        assert y.isnan().all()
+        assert not team.nodes[1].guard.faults()
+        team.client.is_leaving = True
+        with pytest.raises(StepInterruptedError):
+            await in_thread(team.client.forward, 0, rows)
+
+    play(run, script)
+
+
+def test_a_huge_gradient_is_clipped_and_a_stale_or_faulty_one_trains_nothing(run):
+    async def script(team):
+        rows = team.rows(1, 2)
+        rows = replace(rows, grad_y=1e9 * rows.x)
+        team.expert(2).hosted.version = PATIENT.staleness_max + 1
+        await in_thread(team.client.backward, 0, rows, {1: 0, 2: 0}, Microbatch(2.0, 0))
+        assert float(team.expert(1).hosted.gradient().norm()) == pytest.approx(2.0, rel=1e-3)
+        assert not team.expert(2).hosted.gradient().any()
+        team.faulty.add(team.nodes[0].me)
+        await in_thread(team.client.backward, 0, rows, {1: 0, 2: 0}, Microbatch(2.0, 0))
+        assert float(team.expert(1).hosted.gradient().norm()) == pytest.approx(2.0, rel=1e-3)
+
+    play(replace(run, optimizer=replace(run.optimizer, clip_norm=1.0)), script)
+
+
+@seed(1)
+@settings(max_examples=100, deadline=None)
+@given(st.data())
+def test_any_body_is_decoded_or_blamed_on_its_sender(data):
+    codec = RowCodec(MoeSpec(), width=2)
+    call = LayerCall(0, (0, 1), (1, 1), BackwardPass(Microbatch(1.0, 0), (0, 0)))
+    sent = Rows(torch.tensor([[0, 1]]), *torch.ones(3, 1, 2))
+    wires = codec.encode_rows(sent)
+    place = data.draw(st.integers(0, len(wires) - 1))
+    size = wires[place].data.nbytes
+    damaged = replace(
+        wires[place], data=memoryview(data.draw(st.binary(min_size=size, max_size=size)))
+    )
+    wires[place] = damaged
+    order = data.draw(
+        st.just(range(6)) | st.just((2, 3, 1)) | st.lists(st.integers(0, 5), max_size=6)
+    )
+    body = [wires[index] for index in order]
+    with suppress(RemoteProtocolError):
+        found = codec.rows_untrusted(body, call)
+        assert set(found.choices.flatten().tolist()) <= {-1, 0, 1}
+        assert torch.cat([found.weights, found.x, found.grad_y]).isfinite().all()
+    with suppress(RemoteProtocolError):
+        assert codec.result_untrusted(body, sent).values.isfinite().all()
