@@ -147,7 +147,8 @@ def _directory(choices: Choices, say: Callable[[str], None]) -> Path:
     if choices.size:
         if not choices.tokenizer:
             say(
-                f"Using the tokenizer of {DEFAULT_TOKENIZER}, which suits English and code; see --tokenizer"
+                f"Using the tokenizer of {DEFAULT_TOKENIZER}, which suits English and code"
+                " (`murmura new PATH --tokenizer NAME` changes it)"
             )
         return create_model(
             choices.size,

@@ -33,7 +33,9 @@ class Choice(Protocol):
 
 def choices_of(request: Request, model: LanguageModel) -> list[Choice]:
     """Tokenize, and return `n` choices per prompt. Raises RequestError."""
-    model = model.routed(request.messages, request.model)
+    model = model.routed(request.messages, request.model).switched(request.switches)
+    if "repetition_penalty" in request.options.given:
+        model = model.without_repetition_penalty()
     choices = (_chat_choices if request.messages else _text_choices)(request, model)
     if request.logprobs is not None:
         completions = [choice.completion for choice in choices]
@@ -58,7 +60,7 @@ def _chat_choices(request: Request, model: LanguageModel) -> list[Choice]:
     )
     return [
         _ChatChoice(
-            complete(model, prompt, options.sampling(index)),
+            complete(model, prompt, options.sampling(index, model.sampling)),
             model,
             request,
             ReplyParser(text, model.calls, tools) if model.render else None,
@@ -78,7 +80,9 @@ def _text_choices(request: Request, model: LanguageModel) -> list[Choice]:
     )
     encode = partial(model.codec.encode, add_special_tokens=True)
     return [
-        _TextChoice(complete(model, tokens, options.sampling(index)), model, request, prompt)
+        _TextChoice(
+            complete(model, tokens, options.sampling(index, model.sampling)), model, request, prompt
+        )
         for prompt in request.prompts
         for tokens in [encode(prompt) if isinstance(prompt, str) else prompt]
         for index in range(options.n)

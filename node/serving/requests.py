@@ -7,6 +7,7 @@ but are not implemented are refused.
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar, cast
 
@@ -14,6 +15,7 @@ from murmura.protocols.schema import Fraction, Natural, Positive, Range, SchemaE
 from murmura.swarm.data.examples.example import Message
 from murmura.swarm.data.examples.messages import call_in, tools_in, with_one_system
 from murmura.swarm.data.examples.row import RowError
+from murmura.swarm.inference.model import Switches
 from murmura.swarm.inference.sampling import Sampling
 
 BODY_BYTES_MAX: Final = 1 << 20
@@ -24,6 +26,32 @@ _UNSUPPORTED: Final[dict[str, tuple[Any, ...]]] = {
     "suffix": ("",),
     "response_format": ({"type": "text"},),
     "modalities": (["text"],),
+    "function_call": ("none", "auto"),
+    "web_search_options": (),
+    # Extensions of vLLM and llama.cpp
+    "add_generation_prompt": (True,),
+    "allowed_token_ids": (),
+    "bad_words": ([],),
+    "chat_template": ("",),
+    "continue_final_message": (False,),
+    "documents": ([],),
+    "dry_multiplier": (0,),
+    "grammar": ("",),
+    "guided_choice": (),
+    "guided_grammar": (),
+    "guided_json": (),
+    "guided_regex": (),
+    "ignore_eos": (False,),
+    "include_stop_str_in_output": (False,),
+    "json_schema": ({},),
+    "min_tokens": (0,),
+    "mirostat": (0,),
+    "stop_token_ids": ([],),
+    "structured_outputs": ({},),
+    "truncate_prompt_tokens": (),
+    "typical_p": (1,),
+    "use_beam_search": (False,),
+    "xtc_probability": (0,),
 }
 """Each with the values that ask for nothing."""
 
@@ -56,6 +84,8 @@ class Options:
     echo: bool = False
     stream: bool = False
     stream_options: dict[str, bool | None] = field(default_factory=dict)
+    given: tuple[str, ...] = ()
+    """The sampling settings that the request has. The others are the model's, if it has any."""
 
     def __post_init__(self) -> None:
         if not all(key.isdecimal() and len(key) < 10 for key in self.logit_bias):
@@ -65,8 +95,9 @@ class Options:
     def limit(self) -> int | None:
         return self.max_completion_tokens or self.max_tokens
 
-    def sampling(self, choice: int) -> Sampling:
+    def sampling(self, choice: int, defaults: Mapping[str, Any] | None = None) -> Sampling:
         values = {item.name: getattr(self, item.name) for item in dataclasses.fields(Sampling)}
+        values |= {key: value for key, value in (defaults or {}).items() if key not in self.given}
         values["logit_bias"] = {int(token): bias for token, bias in self.logit_bias.items()}
         values["seed"] = None if self.seed is None else self.seed + choice
         return Sampling(**values)
@@ -85,6 +116,7 @@ class Request:
     """The number of alternatives to report with each token's log probability."""
     model: str = ""
     """It selects an expert, if it is the name of one."""
+    switches: Switches = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         if self.options.limit == 0 and not self.echoes:
@@ -105,7 +137,12 @@ def chat_request(body: dict[str, Any]) -> Request:
     scoring = _decode_known(_ChatScoring, body)
     logprobs = scoring.top_logprobs if scoring.logprobs else None
     return Request(
-        _options(body), messages=messages, tools=_tools(body), logprobs=logprobs, model=_model(body)
+        _options(body),
+        messages=messages,
+        tools=_tools(body),
+        logprobs=logprobs,
+        model=_model(body),
+        switches=_switches(body),
     )
 
 
@@ -126,6 +163,23 @@ def text_request(body: dict[str, Any]) -> Request:
 
 def _model(body: dict[str, Any]) -> str:
     return name if isinstance(name := body.get("model"), str) else ""
+
+
+@dataclass(frozen=True, slots=True)
+class _Switches:
+    """Other keys could replace the template itself, or its other arguments."""
+
+    enable_thinking: bool | None = None
+    thinking: bool | None = None
+    reasoning_effort: Literal["none", "minimal", "low", "medium", "high", "xhigh"] | None = None
+
+
+def _switches(body: dict[str, Any]) -> Switches:
+    outer = _decode_known(_Switches, body | {"thinking": None})
+    inner = decode(_Switches, body.get("chat_template_kwargs") or {}, "chat_template_kwargs")
+    pairs = (pair for each in (outer, inner) for pair in dataclasses.asdict(each).items())
+    found = {name: value for name, value in pairs if value is not None}
+    return {"enable_thinking": False} | found if outer.reasoning_effort == "none" else found
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,7 +262,9 @@ def _options(body: dict[str, Any]) -> Options:
             raise SchemaError(name, "is not supported")
     if isinstance(body.get("stop"), str):
         body = body | {"stop": [body["stop"]]}
-    return _decode_known(Options, body)
+    body = {"repetition_penalty": body.get("repeat_penalty")} | body  # llama.cpp's name
+    given = [each.name for each in dataclasses.fields(Sampling) if body.get(each.name) is not None]
+    return _decode_known(Options, body | {"given": given})
 
 
 def _decode_known(shape: type[T], data: Any, path: str = "") -> T:

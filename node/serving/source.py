@@ -15,6 +15,7 @@ from murmura.node.host.config import Effective
 from murmura.node.host.paths import Paths
 from murmura.node.results.exported import open_export
 from murmura.node.results.opening import open_result
+from murmura.swarm.data.chat.template import Template
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Message
 from murmura.swarm.hosting.errors import DeviceError
@@ -22,6 +23,7 @@ from murmura.swarm.huggingface.language_model import template_renderer
 from murmura.swarm.inference.model import (
     Renderer,
     RequestError,
+    Switches,
 )
 from murmura.swarm.inference.replies import call_syntax, for_replies
 from murmura.swarm.inference.source import Source
@@ -80,16 +82,29 @@ def _with_template(source: Source, trusted: bool) -> Source:
     model = source.model
     folder = source.folder
     adapters = source.adapters
-    has_one = any(has_template(each) for each in (folder, adapters) if each)
-    if folder and has_one and not (model.render and call_syntax(model.render)):
+    if folder is None or not any(has_template(each) for each in (folder, adapters) if each):
+        return replace(source, model=for_replies(model))
+    template = Template(load_tokenizer(folder, adapters))
+    if not (model.render and call_syntax(model.render)):
         if trusted:
             render = template_renderer(folder, adapters)
             if model.render:
                 render = partial(_template_for_tools, model.render, render)
             model = replace(model, render=render)
-        elif not model.render or "tools" in str(load_tokenizer(folder, adapters).chat_template):
+        elif not model.render or "tools" in str(template.tokenizer.chat_template):
             source = replace(source, has_unused_template=True)
+    model = replace(model, renderer_for=partial(_switched_renderer, template, trusted))
     return replace(source, model=for_replies(model))
+
+
+def _switched_renderer(template: Template, trusted: bool, switches: Switches) -> Renderer | None:
+    used = [name for name in switches if name in str(template.tokenizer.chat_template)]
+    if used and not trusted:
+        raise RequestError(
+            f"{used[0]} needs the model's chat template, which came from a run: if you trust its"
+            " members, restart this command with --trust-chat-template"
+        )
+    return partial(template.write, prompt=True, switches=switches) if used else None
 
 
 def _template_for_tools(

@@ -11,7 +11,7 @@ from torch import Tensor
 from torch.utils._pytree import tree_leaves
 
 from murmura.swarm.huggingface.causal_lm import CausalLm
-from murmura.swarm.huggingface.language_model import ONE_AT_A_TIME, context_of
+from murmura.swarm.huggingface.language_model import ONE_AT_A_TIME, context_of, rotary_switch
 
 _STATES: Final = ("keys", "values", "conv_states", "recurrent_states")
 
@@ -80,7 +80,4 @@ class DecoderCache:
 
 def cached_context(config: Any) -> int:
     """Return how many tokens a cache may hold."""
-    rope = getattr(config, "rope_parameters", None) or {}
-    if rope.get("rope_type") == "longrope":  # switches frequencies, which invalidates cached keys
-        return int(rope.get("original_max_position_embeddings", context_of(config)))
-    return context_of(config)
+    return rotary_switch(config) or context_of(config)

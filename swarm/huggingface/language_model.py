@@ -27,6 +27,7 @@ from murmura.swarm.tokenizers.loading import load_tokenizer, open_tokenizer
 
 ONE_AT_A_TIME: Final = ("falcon_mamba", "jamba", "mamba", "zamba")
 """Their scan ignores the cached state if it is given more than one token."""
+_SAMPLING_MAX: Final = {"temperature": 10.0, "top_p": 1.0, "min_p": 1.0, "top_k": 2**31}
 
 
 def language_model(
@@ -44,6 +45,7 @@ def language_model(
         stops=frozenset(stop_tokens(folder, tokenizer, chat)),
         render=renderer_of(chat),
         processors=tuple(processors_of(folder)),
+        sampling=sampling_of(folder),
         has_logprobs=False,
     )
 
@@ -58,6 +60,8 @@ class CachedSession:
         known = inspect.signature(network.forward).parameters
         self._cache = next((n for n in ("cache", "cache_params") if n in known), "past_key_values")
         self._options: dict[str, Any] = {"logits_to_keep": 1} if "logits_to_keep" in known else {}
+        self._switch = rotary_switch(network.config)
+        self._tokens: list[int] = []
 
     def feed(self, tokens: Sequence[int]) -> Tensor:
         return self._forward(tokens, self._options)[-1]
@@ -69,15 +73,21 @@ class CachedSession:
         return self._forward(tokens, options)
 
     def _forward(self, tokens: Sequence[int], options: dict[str, Any]) -> Tensor:
-        ids = torch.tensor([tokens], device=device_of(self._network))
+        start = len(self._tokens)
+        self._tokens += tokens
+        if self._switch is not None and start <= self._switch < len(self._tokens):
+            start = 0  # the cache was computed with the other factors
+            options = options | {self._cache: None}
+        ids = torch.tensor([self._tokens[start:]], device=device_of(self._network))
         with torch.no_grad():
             output = self._network(input_ids=ids, use_cache=True, **options)
         self._options[self._cache] = getattr(output, self._cache)
-        logits: Tensor = output.logits[0]
+        logits: Tensor = output.logits[0, -len(tokens) :]
         return logits
 
     def close(self) -> None:
         self._options.pop(self._cache, None)
+        self._tokens = []
 
 
 def renderer_of(chat: ChatFormat | TurnsSpec | None) -> Renderer | None:
@@ -109,14 +119,37 @@ def processors_of(folder: Path) -> Iterator[Processor]:
     """Yield the repetition settings, which `transformers` applies to greedy output too."""
     from transformers import NoRepeatNGramLogitsProcessor, RepetitionPenaltyLogitsProcessor
 
-    file = folder / GENERATION_CONFIG
-    settings = read_json(file) if file.is_file() else {}
+    settings = _generation_settings(folder)
     penalty = settings.get("repetition_penalty")
     size = settings.get("no_repeat_ngram_size")
     if isinstance(penalty, int | float) and 0.01 < penalty < 100:
         yield RepetitionPenaltyLogitsProcessor(float(penalty))
     if isinstance(size, int) and size > 0:
         yield NoRepeatNGramLogitsProcessor(size)
+
+
+def sampling_of(folder: Path) -> dict[str, Any]:
+    """Return the valid sampling settings of a generation config."""
+    settings = _generation_settings(folder)
+    found = {
+        name: type(most)(value)
+        for name, most in _SAMPLING_MAX.items()
+        if isinstance(value := settings.get(name), int | float) and 0 <= value <= most
+    }
+    return found | {"temperature": 0.0} if settings.get("do_sample") is False else found
+
+
+def _generation_settings(folder: Path) -> dict[str, Any]:
+    file = folder / GENERATION_CONFIG
+    return read_json(file) if file.is_file() else {}
+
+
+def rotary_switch(config: Any) -> int | None:
+    """Return the length above which a model uses other rotary factors, for all its positions."""
+    rope = getattr(config, "rope_parameters", None) or {}
+    if rope.get("rope_type") != "longrope":
+        return None
+    return int(rope.get("original_max_position_embeddings", context_of(config)))
 
 
 def context_of(config: Any) -> int:

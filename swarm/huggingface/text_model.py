@@ -20,6 +20,7 @@ from murmura.swarm.huggingface.language_model import (
     context_of,
     processors_of,
     renderer_of,
+    sampling_of,
 )
 from murmura.swarm.huggingface.network import CausalLm, build_whole
 from murmura.swarm.huggingface.stopping import answer_ends
@@ -115,6 +116,7 @@ class TokenTextModel:
             stops=frozenset(self.stops if self.end is None else (self.end, *self.stops)),
             render=renderer_of(self.turns or self.chat),
             processors=self.processors,
+            sampling=sampling_of(self.folder) if self.folder else {},
         )
 
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 from torch import Tensor
 
@@ -14,6 +14,8 @@ from murmura.swarm.inference.tool_calls import CallSyntax
 
 Processor: TypeAlias = Callable[[Tensor, Tensor], Tensor]
 """Maps the tokens so far (1, T) and logits (1, vocabulary) to new logits, as in `transformers`."""
+Switches: TypeAlias = Mapping[str, bool | str]
+"""Variables of a chat template, such as `enable_thinking`."""
 
 
 class Renderer(Protocol):
@@ -105,11 +107,23 @@ class LanguageModel:
     """None if the model only continues text."""
     processors: tuple[Processor, ...] = ()
     """From the model's generation config."""
+    sampling: Mapping[str, Any] = field(default_factory=dict)
+    """The fields of `Sampling` that the generation config sets."""
+    renderer_for: Callable[[Switches], Renderer | None] = lambda switches: None
+    """Returns None if the chat template ignores these switches. Raises RequestError."""
     calls: CallSyntax | None = None
     """None if tools cannot be offered."""
     has_logprobs: bool = True
     """False if sessions return only the logits of the likeliest tokens."""
     experts: Experts | None = None
+
+    def switched(self, switches: Switches) -> LanguageModel:
+        """Return the model whose prompts follow the switches. Raises RequestError."""
+        return replace(self, render=self.renderer_for(switches) or self.render)
+
+    def without_repetition_penalty(self) -> LanguageModel:
+        kept = (each for each in self.processors if not hasattr(each, "penalty"))
+        return replace(self, processors=tuple(kept))
 
     def routed(self, messages: Sequence[Message] = (), name: str = "") -> LanguageModel:
         """Return the model for one request. A name that is no expert's is ignored."""

@@ -13,6 +13,7 @@ from typing import Any, Final
 from murmura.swarm.data.examples.example import ToolCall
 from murmura.swarm.data.examples.messages import call_in
 from murmura.swarm.data.examples.row import RowError
+from murmura.swarm.inference.argument_types import argument_types
 
 _NAME: Final = r"(?P<name>[\w.-]{1,256})"
 _NAMED: Final = {"name": "{name}", "arguments": "{content}"}
@@ -32,27 +33,44 @@ class CallSyntax:
 
         If one is malformed or names no offered tool, all of the text is returned instead.
         """
+        functions = (json.loads(tool)["function"] for tool in tools)
+        offered = {function["name"]: function.get("parameters") for function in functions}
+        try:
+            _, untyped = self._read(text, [])
+            if not untyped or any(call.name not in offered for call in untyped):
+                return text, ()
+            rest, calls = self._read(text, _flat_tools(untyped, offered))
+            for call in calls:  # Python's JSON has NaN and lone surrogates, which clients reject
+                json.dumps(json.loads(call.arguments), allow_nan=False, ensure_ascii=False).encode()
+        except (ValueError, KeyError, RecursionError, OverflowError, RowError):
+            return text, ()
+        return rest, calls
+
+    def _read(self, text: str, tools: list[Any]) -> tuple[str, tuple[ToolCall, ...]]:
         from transformers.utils.chat_parsing import parse_response
 
-        offered = [json.loads(tool) for tool in tools]
         function = self.field.get("transform", "{content}")
         fields = {
             "calls": self.field | {"repeats": True, "transform": {"function": function}},
             "rest": {"repeats": True, "join": " "},
         }
-        try:
-            found = parse_response(
-                text, {"start_anchor": "\0", "fields": fields}, prefix="", tools=offered
-            )
-            calls = tuple(call_in(each) for item in found["calls"] for each in _functions(item))
-            for call in calls:  # Python's JSON has NaN and lone surrogates, which clients reject
-                json.dumps(json.loads(call.arguments), allow_nan=False, ensure_ascii=False).encode()
-        except (ValueError, KeyError, RecursionError, OverflowError, RowError):
-            return text, ()
-        names = {tool["function"]["name"] for tool in offered}
-        if not calls or any(call.name not in names for call in calls):
-            return text, ()
+        found = parse_response(
+            text, {"start_anchor": "\0", "fields": fields}, prefix="", tools=tools
+        )
+        calls = tuple(call_in(each) for item in found["calls"] for each in _functions(item))
         return found.get("rest", "").strip(), calls
+
+
+def _flat_tools(calls: Sequence[ToolCall], offered: dict[str, Any]) -> list[Any]:
+    """List the types of the calls' arguments, because the library reads only part of JSON Schema."""
+    properties: dict[str, dict[str, Any]] = {call.name: {} for call in calls}
+    for call in calls:
+        for key in json.loads(call.arguments):
+            properties[call.name][key] = {"type": argument_types(offered[call.name], key)}
+    return [
+        {"type": "function", "function": {"name": name, "parameters": {"properties": typed}}}
+        for name, typed in properties.items()
+    ]
 
 
 def _functions(item: dict[str, Any]) -> list[Any]:

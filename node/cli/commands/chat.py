@@ -15,7 +15,6 @@ from murmura.node.cli.model_options import (
     load_source,
     model_options,
     seed_option,
-    temperature_option,
 )
 from murmura.node.cli.options import FiniteRange
 from murmura.node.errors import NodeError
@@ -32,13 +31,22 @@ _KEYS: Final = "/clear starts a new conversation, Ctrl-C stops an answer, /exit 
 @click.option(
     "--max-tokens", type=click.IntRange(1), metavar="N", help="Maximum length of an answer."
 )
-@temperature_option
+@click.option(
+    "--temperature",
+    type=FiniteRange(0.0, 10.0),
+    metavar="T",
+    help="Sampling temperature: 0 is greedy. [default: the model's, or 0.8]",
+)
 @click.option(
     "--top-p",
     type=FiniteRange(0.0, 1.0),
-    default=1.0,
     metavar="P",
-    help="Sample from the likeliest tokens whose probabilities sum to P.",
+    help="Sample from the likeliest tokens whose probabilities sum to P. [default: the model's, or 1]",
+)
+@click.option(
+    "--think/--no-think",
+    default=None,
+    help="Whether the model reasons before it answers, if its chat template has that switch.",
 )
 @seed_option
 @model_options
@@ -46,8 +54,9 @@ def command(
     *,
     system: str,
     max_tokens: int | None,
-    temperature: float,
-    top_p: float,
+    temperature: float | None,
+    top_p: float | None,
+    think: bool | None,
     seed: int | None,
     **which: Any,
 ) -> None:
@@ -58,9 +67,16 @@ def command(
     """
     model = load_source(**which).model
     from murmura.node.serving.conversation import Conversation
+    from murmura.swarm.inference.model import RequestError
     from murmura.swarm.inference.sampling import Sampling
 
-    sampling = Sampling(temperature=temperature, top_p=top_p, seed=seed)
+    try:
+        model = model.switched({} if think is None else {"enable_thinking": think})
+    except RequestError as error:
+        raise NodeError(str(error)) from error
+    options = {"temperature": temperature, "top_p": top_p, "seed": seed}
+    given = {name: value for name, value in options.items() if value is not None}
+    sampling = Sampling(**{**model.sampling, **given})
     conversation = Conversation(model, sampling, system=system, max_tokens=max_tokens)
     if isinstance(sys.stdin, io.TextIOWrapper):
         sys.stdin.reconfigure(errors="replace")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import cached_property
@@ -31,7 +31,12 @@ class Template:
         self.thinking = thinking
 
     def write(
-        self, messages: Sequence[Message], tools: Sequence[str] = (), *, prompt: bool = False
+        self,
+        messages: Sequence[Message],
+        tools: Sequence[str] = (),
+        *,
+        prompt: bool = False,
+        switches: Mapping[str, bool | str] | None = None,
     ) -> str:
         """Return the template's text. Raises UnsupportedError, caused by the template's error."""
         try:
@@ -43,7 +48,7 @@ class Template:
                 chat_template=_DATE_CALL.sub(self._date_literal, source),
                 add_generation_prompt=prompt,
                 tokenize=False,
-                **({"enable_thinking": True} if self.thinking else {}),
+                **(switches or ({"enable_thinking": True} if self.thinking else {})),
             )
         except Exception as error:  # a template is a program and can raise anything
             raise UnsupportedError("the chat template rejects the conversation") from error

@@ -32,6 +32,7 @@ SHOWN_BY = {
     "node/cli/data_section.py": ["new", "run", "config data"],
     "node/cli/commands/checkpoints.py": ["checkpoints export"],
     "node/cli/model_options.py": ["chat", "serve"],
+    "node/serving/source.py": ["chat", "serve"],
     "node/control/client.py": ["status", "drain", "export"],
     "node/control/server.py": ["run"],
     "node/create/conflicts.py": ["new"],
