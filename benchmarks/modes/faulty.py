@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from typing import Final
+from unittest.mock import patch
 
 import torch
 from torch import Tensor
@@ -33,5 +34,5 @@ def _reversed_steps(hosted: HostedModule, gradient: Tensor, *, rate: float) -> N
 FAULTS: Final = {"noise": _noise, "random-steps": _random_steps, "reversed-steps": _reversed_steps}
 
 if __name__ == "__main__":
-    HostedModule.apply = FAULTS[sys.argv.pop(1)]
-    main()
+    with patch.object(HostedModule, "apply", FAULTS[sys.argv.pop(1)]):
+        main()

@@ -9,9 +9,19 @@ from typing import Any, Final
 import torch
 
 from benchmarks.modes.scoring import rows_loss, text_loss
-from benchmarks.modes.training import Task, finish, running, section, train, wait, write_run
+from benchmarks.modes.training import (
+    Task,
+    finish,
+    model_of,
+    running,
+    section,
+    train,
+    wait,
+    write_run,
+)
 from murmura.node.run.file import read_run_file
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.kinds.opening import open_text
+from murmura.swarm.learner.task import TextTask
 
 _MIXTURE: Final = ("--size", "1.5M", "--moe", "16")
 _HOSTS: Final = 3
@@ -36,7 +46,7 @@ def _with_a_host_killed(task: Task) -> dict[str, Any]:
     samples = sum(status["samples_trained"] for status in (*ends, section(halfway[-1])))
     return {
         "export_error": max(abs(exported / status["held_out_loss"] - 1) for status in ends),
-        "parameter_share": held / run.model.parameters,
+        "parameter_share": held / model_of(run_file).parameters,
         "tokens_ratio": samples / (run.training.steps * run.training.batch),
         "experts_adopted": sum(status["experts_adopted"] for status in ends),
         "experts_lost": sum(status["experts_lost"] for status in ends),
@@ -46,14 +56,15 @@ def _with_a_host_killed(task: Task) -> dict[str, Any]:
 
 def _validation_loss(run_file: Path, export: Path) -> float:
     """Score the export on the rows that the nodes validate on."""
-    batches = list(open_task(read_run_file(run_file)).held_out())
+    run = read_run_file(run_file)
+    batches = list(TextTask(run, open_text(run)).validation_batches())
     return rows_loss(export, torch.cat([b.x for b in batches]), torch.cat([b.y for b in batches]))
 
 
 def _in_one_process(task: Task) -> dict[str, Any]:
     """Each of the two runs has one daemon and one core."""
     mixture = write_run(task, "mixture", *_MIXTURE)
-    model = read_run_file(mixture).model
+    model = model_of(mixture)
     dense = write_run(task, "dense", "--size", str(model.active_parameters))
     with ThreadPoolExecutor() as pool:
         results = list(pool.map(lambda run_file: train(task, run_file, 1), (mixture, dense)))
@@ -63,5 +74,5 @@ def _in_one_process(task: Task) -> dict[str, Any]:
         "dense_loss": dense_loss,
         "parameters": model.parameters,
         "active_parameters": model.active_parameters,
-        "dense_parameters": read_run_file(dense).model.parameters,
+        "dense_parameters": model_of(dense).parameters,
     }

@@ -49,6 +49,8 @@ def _tensor_bytes(export: Path) -> dict[str, bytes]:
 @torch.no_grad()
 def _loss(model: torch.nn.Module, inputs: Tensor, targets: Tensor) -> float:
     model.eval()
-    batches = zip(inputs.long().split(_BATCH), targets.long().split(_BATCH), strict=True)
+    batches = zip(
+        torch.split(inputs.long(), _BATCH), torch.split(targets.long(), _BATCH), strict=True
+    )
     total = sum(F.cross_entropy(model(x).logits.mT, y, reduction="sum") for x, y in batches)
     return float(total) / targets.numel()

@@ -16,6 +16,7 @@ from benchmarks.loopback import Members, create_run, run_command
 from benchmarks.modes.texts import Corpus
 from murmura.node.control.local import LocalNode
 from murmura.node.run.file import read_run_file
+from murmura.protocols.run import HuggingFaceSpec
 
 _TIMEOUT_S: Final = 1200.0
 _POLL_S: Final = 1.0
@@ -46,6 +47,10 @@ def section(report: Mapping[str, Any]) -> dict[str, Any]:
     return dict(report["services"].get(report["run"]["mode"], {}))
 
 
+def model_of(run_file: Path) -> HuggingFaceSpec:
+    return read_run_file(run_file).model.require(HuggingFaceSpec)
+
+
 def write_run(task: Task, name: str, *flags: str, keys: Mapping[str, Any] | None = None) -> Path:
     """Only the seed, and any `keys`, differ from the file of `murmura new`."""
     folder = task.corpus.folder
@@ -61,7 +66,7 @@ def write_run(task: Task, name: str, *flags: str, keys: Mapping[str, Any] | None
 @contextmanager
 def running(task: Task, run_file: Path, sound: int, fault: str = "") -> Iterator[list[LocalNode]]:
     """Yield the sound members. All have the model and the data, so they send only their training."""
-    inputs = "--model", read_run_file(run_file).model.folder, "--data", str(task.corpus.folder)
+    inputs = "--model", model_of(run_file).folder, "--data", str(task.corpus.folder)
     with ExitStack() as stack:
         members = Members(stack, run_file, *inputs)
         nodes = [members.start() for _ in range(sound)]

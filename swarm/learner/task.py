@@ -371,7 +371,9 @@ class TextTask:
             return Evaluation(math.nan, None, has_loss=False)
         module.eval()
         try:
-            losses = [(loss(part), len(part.x)) for part in _divided(self.held_out(), split)]
+            losses = [
+                (loss(part), len(part.x)) for part in _divided(self.validation_batches(), split)
+            ]
         finally:
             module.train()
         return Evaluation(sum(loss * n for loss, n in losses) / sum(n for _, n in losses), None)
@@ -395,7 +397,7 @@ class TextTask:
         finally:
             module.train()
 
-    def held_out(self) -> Iterator[Batch]:
+    def validation_batches(self) -> Iterator[Batch]:
         """The same sequences at every evaluation and on every peer."""
         training = self._run.training
         for index in range(-(-training.evaluation_samples // training.batch)):
