@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 from typing import Final
 
@@ -9,6 +10,7 @@ from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.moe.settings import COSINE_WIDTH, MoeSpec, grids_of, sizes_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
+from murmura.swarm.gossip.forecast import with_references
 from murmura.swarm.mode_info import Forecast
 from murmura.swarm.models.footprint import (
     Activations,
@@ -38,6 +40,7 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     activations = Activations.of(model, whole(model))
     tokens = run.training.batch * model.context
     trunk = _state(run, "the trunk, where it trains", trunk_parameters(model, spec), _TRUNK_VECTORS)
+    trunk = with_references(trunk, spec.averaging(), trunk.parameters)
     name = f"each of {expert_count(run)} experts"
     expert = _state(run, name, expert_parameters(model, spec), _EXPERT_VECTORS)
     if model.has_tokenizer:
@@ -52,6 +55,20 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     return (
         replace(trunk, activation_bytes_max=model.layers * per_layer, trainer_bytes=trainer),
         replace(expert, activation_bytes_max=per_layer, trainer_bytes=trainer),
+    )
+
+
+def node_forecast(run: RunSpec, nodes: int) -> Forecast:
+    """Estimate the memory of a node with the trunk and an equal share of the experts."""
+    trunk, expert = forecast(run)
+    count = math.ceil(expert_count(run) / nodes)
+    added = math.ceil(count * expert.device_bytes / _EXPERTS_SHARE)
+    return replace(
+        trunk,
+        name=f"the trunk and {count} experts",
+        parameters=trunk.parameters + count * expert.parameters,
+        memory_bytes=trunk.memory_bytes + added,
+        device_bytes=trunk.device_bytes + added,
     )
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from murmura.moe.forecast import forecast
+from murmura.moe.forecast import forecast, node_forecast
+from murmura.moe.load import load, sample_rate, step_time
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import TextSpec
@@ -171,6 +172,11 @@ INFO: Final = ModeInfo(
     waits_for=waits_for,
     checkpoint_parts=checkpoint_parts,
     forecast=forecast,
+    node_forecast=node_forecast,
+    load=load,
+    sample_rate=sample_rate,
+    step_time=step_time,
+    part_costs=lambda run: (1.0,),
     nodes_to_start=lambda run: run.settings(MoeSpec).nodes_to_start,
     check_start="murmura.moe.start:check_start",
     build_exported="murmura.moe.whole:build_exported",

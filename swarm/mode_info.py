@@ -80,6 +80,8 @@ class StepLoad:
     """The time to encode and decode those bytes. Their transfer takes at least as long."""
     may_skip: bool = False
     """Whether data that exceeds the bandwidth is dropped. Otherwise the step waits for it."""
+    link_share: float = 1.0
+    """The share of the bandwidth that a node uses at most."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,6 +93,10 @@ class StepTime:
     """The share of it in which an average node computes."""
     limit: str
     """What takes the most time. It completes "limited by"."""
+    background_bytes_s: float = 0.0
+    """What a node sends besides the step's `StepLoad`."""
+    efficiency: float = 1.0
+    """What a sample teaches, relative to one machine."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +106,9 @@ class Machine:
     sample_s: float
     overhead_s: float
     upload_bytes_s: float
+
+    def step_s(self, samples: int) -> float:
+        return self.overhead_s + samples * self.sample_s
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -225,10 +234,14 @@ class ModeInfo:
     """Reads and describes the run's data, from `path` if given. Raises swarm.data.errors.DataError."""
     forecast: Callable[[RunSpec], tuple[Forecast, ...]] = lambda run: ()
     """Estimates the memory of each part a node may hold; () if that requires building the model."""
+    node_forecast: Callable[[RunSpec, int], Forecast] | None = None
+    """The memory of one of N nodes, if each holds several parts."""
     load: Callable[[RunSpec, int], StepLoad] | None = None
     """Step cost on N nodes, by which `murmura plan` compares modes. If set, the rates from
     `measure` must together cover a sample's full pass through the model.
     """
+    sample_rate: Callable[[RunSpec, float], float] | None = None
+    """If they do not: converts the one rate from `measure` to the whole model's samples per second."""
     step_time: Callable[[RunSpec, int, Sequence[float], float], StepTime] | None = None
     """(run, nodes, rates from `measure`, upload in bytes per second). By default, a step's duration
     follows from `load`.

@@ -8,6 +8,7 @@ from typing import Final
 
 from murmura.node.create import scaling_rules
 from murmura.node.create.choices import Choices
+from murmura.node.create.faster_mode import faster_mode_warning
 from murmura.node.create.findings import Dataset, Findings
 from murmura.node.create.length import FLOPS_PER_CORE, GPU_FLOPS, describe_passes
 from murmura.protocols.run import RunSpec
@@ -29,6 +30,7 @@ def advice_on(run: RunSpec, choices: Choices, found: Findings) -> Iterator[str]:
         yield _GOALS[data.teach].format(how="chosen" if choices.teach else "assumed")
     passes = run.training.steps * run.training.batch / data.sequences
     yield describe_passes(min(passes, data.table.get("passes_max", passes)))
+    yield from faster_mode_warning(run, choices, found)
     if (model := found.model) is None:
         return
     if run.model.lora:

@@ -117,7 +117,7 @@ _RULES: Final = (
         "--own-data needs validation data, unless you pass --teach facts",
     ),
     _Refuse(
-        lambda c: c.own_data and c.upload,
+        lambda c: c.own_data and c.upload and c.run_mode != "gossip",
         "an upload bandwidth chooses a method only for shared data, so --upload excludes --own-data",
     ),
     # The length and the owner

@@ -19,11 +19,13 @@ from murmura.node.create.drafting import draft_run
 from murmura.node.create.examples import survey_examples
 from murmura.node.create.findings import Findings
 from murmura.node.create.fitting import fitted_draft
+from murmura.node.create.interval import with_interval
 from murmura.node.create.method import with_method
 from murmura.node.create.owners import security_table
 from murmura.node.create.remote_experts import check_experts, with_hosts
 from murmura.node.errors import ConfigError
 from murmura.node.host.container import cores_available
+from murmura.node.modes import info_of
 from murmura.protocols.run.spec import RUN_BYTES_MAX
 from murmura.protocols.shown import shown
 from murmura.swarm.data.errors import DataError
@@ -52,7 +54,9 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
         raise ConfigError(str(error)) from error
     if choices.upload and choices.stages:
         draft = with_activations(draft, choices, found, say)
-    elif choices.upload:
+    elif choices.upload and choices.run_mode == "gossip":
+        draft = with_interval(draft, choices, found, say)
+    elif choices.upload and info_of(choices.run_mode).best_method:
         draft = with_method(draft, found, choices.upload, say)
     if choices.stages > 1:
         draft = with_copies(draft, choices, found, say)

@@ -131,9 +131,11 @@ def check_fits(spec: RunSpec, config: NodeConfig, *, spare_bytes: int | None = N
     return f"{part.name} {describe_need(spec, part, machine)}"
 
 
-def largest_need(spec: RunSpec, machine: Machine) -> Machine | None:
+def largest_need(
+    spec: RunSpec, machine: Machine, parts: tuple[Forecast, ...] = ()
+) -> Machine | None:
     """Return the least memory in which a node can train any part; None if that is unknown."""
-    needs = [least_need(spec, part, machine) for part in forecasts(spec)]
+    needs = [least_need(spec, part, machine) for part in parts or forecasts(spec)]
     if not needs:
         return None
     host_bytes = max(n.host_bytes for n in needs)

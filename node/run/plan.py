@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from murmura.node.modes import MODES, info_of
+from murmura.node.modes import info_of
+from murmura.node.run.equivalents import in_other_modes as in_other_modes
 from murmura.node.run.forecast import Machine as Memory
 from murmura.node.run.forecast import forecasts, largest_need, peak, program_bytes
-from murmura.protocols.run import RunSpec, run_from_plain
-from murmura.protocols.schema import SchemaError, encode
-from murmura.swarm.mode_info import Machine, Scaling, StepLoad
+from murmura.protocols.run import RunSpec
+from murmura.swarm.mode_info import Forecast, Machine, Scaling, StepLoad
 
-_MICROBATCHES_MAX: Final = 16
 _ABOUT: Final = 0.9
 _DAY_S: Final = 86_400.0
 
@@ -42,25 +41,13 @@ class Plan:
     utilization: float | None = None
     limit: str | None = None
     """As in `StepTime`. Both are None if the mode does not forecast them."""
+    speedup: float | None = None
+    """Over one machine's time to the same loss; None if only the throughput is forecast."""
 
-
-def in_other_modes(run: RunSpec) -> Iterator[RunSpec | str]:
-    """Yield the run, then its equivalent in each other mode, or the reason why there is none."""
-    yield run
-    plain = {key: value for key, value in encode(run).items() if value is not None}
-    del plain["table"]
-    for mode, info in MODES.items():
-        if mode == run.mode or info.load is None:
-            continue
-        table = {"microbatches": _microbatches(run.training.batch)} if mode == "pipeline" else {}
-        try:
-            yield run_from_plain(plain | {"mode": mode, mode: table})
-        except SchemaError as error:
-            yield f"{mode}: {error}"
-
-
-def _microbatches(batch: int) -> int:
-    return max(n for n in range(1, _MICROBATCHES_MAX + 1) if batch % n == 0)
+    @property
+    def gain(self) -> float:
+        """What modes are compared by."""
+        return self.times_one_machine if self.speedup is None else self.speedup
 
 
 def plan(
@@ -79,8 +66,9 @@ def plan(
     timed = info.step_time(run, nodes, rates, upload_bytes_s) if info.step_time else None
     computes_s = load.samples / _shared_out(rates, nodes)
     step_s = timed.seconds if timed else _step_s(load, computes_s, upload_bytes_s)
-    largest = max((p.memory_bytes + p.activation_bytes_max for p in forecasts(run)), default=0)
-    sent = min(load.sent_bytes + load.waited_bytes, step_s * upload_bytes_s)
+    largest = max((p.memory_bytes + p.activation_bytes_max for p in _parts(run, nodes)), default=0)
+    sent_bytes_s = (load.sent_bytes + load.waited_bytes) / step_s
+    sent_bytes_s += timed.background_bytes_s if timed else 0.0
     return Plan(
         mode=run.mode,
         nodes=nodes,
@@ -88,11 +76,32 @@ def plan(
         times_one_machine=load.samples / step_s / alone,
         seconds=(run.training.steps - run.first_step) * step_s,
         memory_bytes=program_bytes(run) + largest if largest else 0,
-        sent_bytes_per_day=sent / step_s * _DAY_S,
+        sent_bytes_per_day=min(sent_bytes_s, load.link_share * upload_bytes_s) * _DAY_S,
         join_seconds=info.joining(run, nodes, step_s, upload_bytes_s) if info.joining else None,
         utilization=timed.utilization if timed else None,
         limit=timed.limit if timed else None,
+        speedup=timed.efficiency * load.samples / step_s / alone if timed else None,
     )
+
+
+def plan_at_speed(run: RunSpec, *, nodes: int, rate: float, upload_bytes_s: float) -> Plan:
+    """Forecast a run from one machine's samples per second with the whole model."""
+    fixed = plan(run, nodes, part_rates(run, rate), alone=rate, upload_bytes_s=upload_bytes_s)
+    return with_shared_work(fixed, run, Machine(1 / rate, 0.0, upload_bytes_s), alone=rate)
+
+
+def with_shared_work(fixed: Plan, run: RunSpec, machine: Machine, *, alone: float) -> Plan:
+    """Apply the mode's `scaling`, if the run's members share its work."""
+    info = info_of(run.mode)
+    if info.scaling is None or not info.shares_work(run):
+        return fixed
+    return with_scaling(fixed, info.scaling(run, fixed.nodes, machine), alone=alone)
+
+
+def _parts(run: RunSpec, nodes: int) -> tuple[Forecast, ...]:
+    """Return what one of this many nodes may hold."""
+    combined = info_of(run.mode).node_forecast
+    return (combined(run, nodes),) if combined else forecasts(run)
 
 
 def part_rates(run: RunSpec, samples_per_second: float) -> tuple[float, ...]:
@@ -104,9 +113,10 @@ def part_rates(run: RunSpec, samples_per_second: float) -> tuple[float, ...]:
 
 def with_memory(found: Plan, run: RunSpec, memory: Memory | None) -> Plan:
     """Add whether machines with this much memory can train the run, and how much they use."""
-    if memory is None or (need := largest_need(run, memory)) is None:
+    parts = _parts(run, found.nodes)
+    if memory is None or (need := largest_need(run, memory, parts)) is None:
         return found
-    peaks = (peak(run, part, memory) for part in forecasts(run))
+    peaks = (peak(run, part, memory) for part in parts)
     used = max(each.host_bytes + each.gpu_bytes for each in peaks)
     return replace(found, memory_bytes=used, least_memory=need, fits=memory.holds(need))
 
@@ -142,6 +152,7 @@ def with_scaling(fixed: Plan, row: Scaling, *, alone: float) -> Plan:
         seconds=row.seconds,
         sent_bytes_per_day=row.sent_bytes_per_second * _DAY_S,
         join_seconds=row.join_seconds,
+        speedup=row.speedup,
     )
 
 
@@ -153,10 +164,10 @@ def useful_nodes(curve: Sequence[Scaling]) -> int:
 
 def recommended(plans: Sequence[Plan]) -> Plan | None:
     """Choose the mode with the least traffic among the nearly fastest; None if one machine is faster."""
-    fastest = max((found.samples_per_second for found in plans), default=0.0)
-    about = [found for found in plans if found.samples_per_second >= _ABOUT * fastest]
+    fastest = max((found.gain for found in plans), default=0.0)
+    about = [found for found in plans if found.gain >= _ABOUT * fastest]
     best = min(about, key=lambda found: found.sent_bytes_per_day, default=None)
-    return best if best is not None and best.times_one_machine > 1 else None
+    return best if best is not None and best.gain > 1 else None
 
 
 def _shared_out(rates: Sequence[float], nodes: int) -> float:

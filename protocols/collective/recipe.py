@@ -16,6 +16,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from murmura.protocols.collective.plan import OuterRates
+from murmura.protocols.recipes import RECIPES as RECIPES
+from murmura.protocols.recipes import Recipe as Recipe
 
 OVERLAP_MAX: Final = 0.5
 """The share of a round that may be trained while the previous average is in transit."""
@@ -30,31 +32,6 @@ _RATE_MAX: Final = 1.5
 """At 2, peers that converge within a round would oscillate."""
 _GROWTHS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 32, 64)
 _LOCAL_STEPS: Final = (1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64, 96, 128, 256, 512, 1024, 4096)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Recipe:
-    """How one kind of training responds to being shared."""
-
-    steps_needed: float
-    """With this many optimizer steps in total, sample efficiency is half of its limit."""
-    rounds_needed: float
-    """The same for the number of rounds of a large group."""
-    peer_cost: float
-    """The further loss for each added peer."""
-    local_steps_min: int
-    has_momentum: bool
-    """Outer momentum helps training from scratch, but overshoots in fine-tuning."""
-
-
-RECIPES: Final = {
-    "pretraining": Recipe(
-        steps_needed=250, rounds_needed=25, peer_cost=0.06, local_steps_min=8, has_momentum=True
-    ),
-    "fine-tuning": Recipe(
-        steps_needed=40, rounds_needed=4, peer_cost=0.06, local_steps_min=1, has_momentum=False
-    ),
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +126,7 @@ def _setup(
     # Long runs are limited by the batch size itself rather than by the number of steps.
     needed = max(recipe.steps_needed, 0.05 * budget.steps)
     by_batch = (1 + needed / budget.steps) / (1 + needed / min(budget.steps, rounds * steps))
-    drift = (1 - 1 / peers) * recipe.rounds_needed / rounds + recipe.peer_cost * (peers - 1)
+    drift = recipe.drift(peers, rounds)
     return Setup(batches, targets, compute_s, compute_s + link_s - hidden_s, by_batch / (1 + drift))
 
 

@@ -31,7 +31,6 @@ class GossipSpec:
     )
     TRAITS: ClassVar[ModeTraits] = ModeTraits(
         lacks={
-            Feature.UPLOAD: "it has no outer method",
             Feature.SPLIT_MODEL: "every peer holds the whole model",
             Feature.VERIFICATION: "there is no common state from which to recompute an update",
             Feature.REWIND: "its peers have different models during training",

@@ -37,7 +37,6 @@ class MoeSpec:
 
     TRAITS: ClassVar[ModeTraits] = ModeTraits(
         lacks={
-            Feature.UPLOAD: "it has no outer method",
             Feature.OWN_DATA: "it sends activations to other members",
             Feature.IMAGES: "only language models have remote experts",
             Feature.VERIFICATION: "there is no common state from which to recompute an update",

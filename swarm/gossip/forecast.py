@@ -32,7 +32,6 @@ def with_references(part: Forecast, spec: GossipSpec, parameters: int) -> Foreca
         part,
         memory_bytes=part.memory_bytes + added,
         host_bytes=part.host_bytes and part.host_bytes + added,
-        trainer_bytes=part.trainer_bytes and part.trainer_bytes + added,
     )
 
 

@@ -7,7 +7,7 @@ from typing import Final
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import RunSpec
 from murmura.swarm.gossip.forecast import forecast
-from murmura.swarm.gossip.load import load
+from murmura.swarm.gossip.load import load, scaling
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, UnusedSettings
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.info import DEVICE_METRICS, check_data, check_node_options
@@ -76,6 +76,8 @@ INFO: Final = ModeInfo(
     check_data=check_data,
     forecast=forecast,
     load=load,
+    shares_work=lambda run: bool(run.settings(GossipSpec).recipe),
+    scaling=scaling,
     nodes_to_start=lambda run: run.settings(GossipSpec).neighbours_to_start + 1,
     checkpoint_parts=lambda run: (MODEL,),
     check_start="murmura.swarm.gossip.start:check_start",

@@ -170,7 +170,8 @@ from murmura.protocols.run.traits import Feature, modes_with
     "--upload",
     type=Bandwidth(),
     help="Upload bandwidth per member, e.g. 5Mbit. Chooses the compression of a pipeline's"
-    " activations, or else the outer method; see `murmura help methods`.",
+    " activations, the interval of gossip, or the outer method; see `murmura help methods`. Warns if"
+    " another mode would be several times as fast.",
 )
 @click.option(
     "--members",

@@ -14,9 +14,10 @@ from click.core import ParameterSource
 from murmura.node import exit_codes
 from murmura.node.cli.options import FiniteRange, LargeCount, MemorySize, json_option, print_json
 from murmura.node.errors import ConfigError
-from murmura.node.modes import info_of
+from murmura.node.run.equivalents import loses_experts
 from murmura.node.run.forecast import Machine
-from murmura.node.run.plan import recommended
+from murmura.node.run.plan import Plan, recommended
+from murmura.protocols.run.traits import Feature, traits_of
 from murmura.protocols.shown import duration, shown
 
 if TYPE_CHECKING:
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
 _MBIT: Final = re.compile(r"(\d+(?:\.\d+)?) *(?:([kmg])(?:bit(?:/s)?|(?-i:bps)))?", re.IGNORECASE)
 _SIZES: Final = {"k": 1e3, "m": 1e6, "g": 1e9}
 _BENCHMARK_OPTIONS: Final = ("threads", "device", "data", "seconds")
+_CLEARLY: Final = 1.25
+"""Speedups that differ by a smaller factor are within the error of their forecasts."""
 _UNLIMITED_BYTES: Final = 1 << 62
 
 
@@ -147,7 +150,9 @@ def command(
     )
     if as_json:
         head = {"schema_version": 1, "run": run.name, "nodes": nodes}
-        print_json(head | asdict(planned) | {"tokens_per_sample": sample_tokens})
+        best = _best(planned, run)
+        tail = {"tokens_per_sample": sample_tokens, "recommended_mode": best.mode if best else None}
+        print_json(head | asdict(planned) | tail)
         return exit_codes.OK
     one = f"one machine at {tokens_per_second:,} tokens/s" if speed else "this machine alone"
     click.echo(f"{one}, with the whole model: {planned.alone_samples_per_second:,.1f} samples/s")
@@ -175,13 +180,15 @@ def _samples_per_second(tokens_per_second: int, sample_tokens: float | None) -> 
 def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterator[str]:
     """Yield the table of modes, and the advice that follows from it."""
     yield f"{nodes} such machines, each with {upload * 8 / 1e6:g} Mbit/s upload bandwidth:"
-    yield f"{'':<12}{'samples/s':>12}{'throughput':>11}{'total time':>16}{'memory':>11}{'upload/day':>13}"
+    yield f"{'':<12}{'samples/s':>12}{'throughput':>11}{'speedup':>9}{'total time':>16}{'memory':>11}{'upload/day':>13}"
     for row in planned.plans:
         memory = f"{row.memory_bytes / 2**20:,.0f} MB" if row.memory_bytes else "?"
+        speedup = "?" if row.speedup is None else f"{row.speedup:.1f}x"
         yield (
-            f"{row.mode:<12}{row.samples_per_second:>12,.1f}{row.times_one_machine:>10.1f}x"
+            f"{row.mode:<12}{row.samples_per_second:>12,.1f}{row.times_one_machine:>10.1f}x{speedup:>9}"
             f"{duration(row.seconds):>16}{memory:>11}{row.sent_bytes_per_day / 1e9:>10,.1f} GB"
         )
+    yield "Speedup is relative to one machine's time to the same loss."
     yield "Memory is a node's peak, host and GPU together. With less free memory, it uses less."
     samples = (run.training.steps - run.first_step) * run.training.batch
     for row in planned.plans:
@@ -200,30 +207,43 @@ def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterato
             yield "`murmura new PATH --memory SIZE` chooses settings that fit."
         if row.join_seconds is not None and row.mode == run.mode and not planned.scaling:
             yield f"A further machine joins in about {duration(row.join_seconds)}."
+    if loses_experts(run):
+        yield "The other modes would train the byte model without experts."
     yield from (f"Not compared with the mode {reason}" for reason in planned.impossible)
+    yield from _recommendation(planned, run)
     if planned.scaling:
         yield from _scaling_lines(planned)
-        return
+
+
+def _best(planned: Planned, run: RunSpec) -> Plan | None:
     fitting = [row for row in planned.plans if row.fits is not False]
-    if not fitting:
-        return
     best = recommended(fitting)
+    if best and planned.scaling and (own := fitting[0]).mode == run.mode:
+        return best if own.gain <= 1 or best.gain >= _CLEARLY * own.gain else own
+    return best
+
+
+def _recommendation(planned: Planned, run: RunSpec) -> Iterator[str]:
+    if all(row.fits is False for row in planned.plans):
+        return
+    best = _best(planned, run)
     if best is None:
         yield "One machine alone would be faster than all of them together, if it can hold the model."
         return
     yield f"Recommended mode: {best.mode}" + (
         ", which this run uses." if best.mode == run.mode else f" (this run: {run.mode})."
     )
-    if best.fits is None and best.mode != run.mode and info_of(run.mode).stages(run) > 1:
+    is_split = run.traits.has(Feature.SPLIT_MODEL)
+    if best.fits is None and is_split and not traits_of(best.mode).has(Feature.SPLIT_MODEL):
         yield "That needs the whole model on every machine; --memory SIZE checks whether it fits."
-    if slower := [row.mode for row in planned.plans if row.times_one_machine <= 1]:
+    if slower := [row.mode for row in planned.plans if row.gain <= 1]:
         yield f"One machine alone would be faster than {' and '.join(slower)}, if it can hold the model."
 
 
 def _scaling_lines(planned: Planned) -> Iterator[str]:
     yield ""
     yield "The machines of this run share its tokens, and more machines end at a higher loss."
-    yield "Speedup includes that cost: it is relative to one machine's time to the same loss."
+    yield "Speedup includes that cost."
     yield (
         f"{'machines':<12}{'samples/s':>12}{'speedup':>11}{'total time':>16}{'round':>11}"
         f"{'local batch':>13}{'training':>10}{'time to join':>14}"

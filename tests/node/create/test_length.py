@@ -79,7 +79,7 @@ def test_the_forecast_says_how_many_machines_help(
     assert cli(command) == 0
     printed = capsys.readouterr().out
     assert advice in printed
-    assert f"gossip mode, every machine takes all steps: the run processes {nodes} times" in printed
+    assert "every machine takes all steps" not in printed  # gossip divides the work too
     assert "collective mode, every machine" not in printed
     assert cli([*command, "--json"]) == 0
     found = json.loads(capsys.readouterr().out)

@@ -37,7 +37,7 @@ def test_the_warning_names_why_sharing_does_not_pay(tmp_path, monkeypatch, token
 def test_plan_suggests_the_method_that_new_chooses(tmp_path, monkeypatch):
     run = parsed(new_file(write_text(tmp_path / "t.txt"), {}, tokens=50_000_000))
     monkeypatch.setattr(planning, "measure_mode", lambda *_: [SimpleNamespace(value=20.0)])
-    monkeypatch.setattr(planning, "in_other_modes", lambda run: [run])
+    monkeypatch.setattr(planning, "in_other_modes", lambda run, nodes: [run])
     monkeypatch.setattr(planning, "cap_library_threads", lambda _: None)
     config, suggested = SimpleNamespace(compute_threads=1), []
     for upload in (1e4 * 1.3**power for power in range(30)):

@@ -117,6 +117,12 @@ def test_the_memory_in_use_follows_the_stated_gpu(planned):
     assert least["host_bytes"] + least["gpu_bytes"] == small["memory_bytes"] < large["memory_bytes"]
 
 
+def test_a_run_without_a_recipe_is_told_that_it_ends_no_sooner(tmp_path, capsys):
+    assert cli(["plan", str(write_run(tmp_path, FIXED)), *SPEED]) == 0
+    printed = capsys.readouterr().out
+    assert "gossip mode, every machine takes all steps: the run processes 8 times" in printed
+
+
 def test_a_mode_that_does_not_fit_is_not_recommended(tmp_path, capsys):
     command = ["plan", str(write_run(tmp_path, FIXED)), *SPEED, "--upload", "1000Gbit"]
     for flags, mode in (([], "gossip"), (["--gpu-memory", "80GB"], "pipeline")):

@@ -1,0 +1,114 @@
+"""The traffic and duration of a step with remote experts, for `murmura plan`. Does not import torch.
+
+Every node trains and hosts an equal share of the experts, and the routing is balanced.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Final
+
+from murmura.moe.forecast import expert_count, expert_parameters, trunk_parameters
+from murmura.protocols.frames import DTYPE_BYTES
+from murmura.protocols.moe.settings import MoeSpec, sizes_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.gossip.load import Pace
+from murmura.swarm.mode_info import StepLoad, StepTime
+from murmura.swarm.models.footprint import optimizer_vectors
+
+_VALUE_BYTES: Final = {"int8": 1.0625, "bfloat16": 2.0}
+_TRANSFERS: Final = 5
+"""Of a row: the input and the output, then the input again and both gradients."""
+_LOCAL_BYTES_S: Final = 1e9 / 8
+"""A link of this speed is taken to be a local network."""
+_LOCAL_ROUND_TRIP_S: Final = 0.001
+_ROUND_TRIP_S: Final = 0.05
+_BACKUP_SHARE_MAX: Final = 0.5
+"""Backups that do not fit share the link with the calls, and become less frequent."""
+
+
+def load(run: RunSpec, nodes: int) -> StepLoad:
+    """Return the cost of one step of the run, without the backups, which follow the clock."""
+    pace = _pace(run, nodes)
+    return StepLoad(samples=pace.samples, sent_bytes=_call_bytes(pace) * pace.local_steps_per_step)
+
+
+def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: float) -> StepTime:
+    """Forecast a step from one machine's samples per second with the whole model."""
+    spec = run.settings(MoeSpec)
+    model = sizes_of(run)
+    pace = _pace(run, nodes)
+    backup_bytes_s = min(_backup_bytes_s(run, nodes), _BACKUP_SHARE_MAX * upload_bytes_s)
+    free_bytes_s = upload_bytes_s - backup_bytes_s
+    # Hosts repeat the forward pass, a third of the experts' work, for the backward pass.
+    compute_s = pace.local_batch / rates[0] * (1 + _expert_share(run) / 3)
+    calls_s = _call_bytes(pace) / free_bytes_s
+    interval = pace.interval(compute_s + calls_s, free_bytes_s)
+    pushed = pace.push_bytes / interval + pace.once_bytes / pace.local_steps
+    link_s = calls_s + pushed / free_bytes_s
+    round_trip_s = _LOCAL_ROUND_TRIP_S if upload_bytes_s >= _LOCAL_BYTES_S else _ROUND_TRIP_S
+    latency_s = 2 * model.layers * round_trip_s if nodes > 1 else 0.0
+    in_flight = min(spec.microbatches, pace.local_batch) if model.has_tokenizer else 1
+    path_s = (compute_s + calls_s) / in_flight + latency_s
+    step_s = max(compute_s, link_s, path_s, spec.batch_every_s)
+    parts_s = {
+        "their own speed": compute_s,
+        "the upload link: remote experts need a fast network": link_s,
+        "network latency: remote experts need a local network": latency_s,
+    }
+    return StepTime(
+        seconds=step_s * pace.local_steps_per_step,
+        utilization=compute_s / step_s,
+        limit=max(parts_s, key=parts_s.__getitem__),
+        background_bytes_s=backup_bytes_s + pushed / step_s,
+        efficiency=pace.efficiency(interval),
+    )
+
+
+def sample_rate(run: RunSpec, rows_per_s: float) -> float:
+    """Extrapolate from one expert's speed to the whole model's, by their parameters."""
+    rows = _sample_tokens(run) * sizes_of(run).layers * run.settings(MoeSpec).k
+    return rows_per_s / rows * _expert_share(run)
+
+
+def _pace(run: RunSpec, nodes: int) -> Pace:
+    spec = run.settings(MoeSpec)
+    trunk = trunk_parameters(sizes_of(run), spec)
+    return Pace(run=run, spec=spec.averaging(), parameters=trunk, nodes=nodes)
+
+
+def _sample_tokens(run: RunSpec) -> float:
+    return (run.has_examples and run.data.example_tokens) or run.model.context
+
+
+def _expert_share(run: RunSpec) -> float:
+    """Return the experts' share of a token's computation."""
+    spec = run.settings(MoeSpec)
+    model = sizes_of(run)
+    active = model.layers * spec.k * expert_parameters(model, spec)
+    return active / (active + trunk_parameters(model, spec))
+
+
+def _call_bytes(pace: Pace) -> float:
+    """Return what a node uploads in a local step, as a trainer and as a host."""
+    spec = pace.run.settings(MoeSpec)
+    model = sizes_of(pace.run)
+    if model.has_tokenizer:  # a row goes once to each host that has one of its experts
+        experts = math.prod(spec.grid)
+        hosts = min(pace.nodes, experts)
+        elsewhere = experts - experts / hosts
+        missed = math.prod(max(0.0, elsewhere - i) / (experts - i) for i in range(spec.k))
+        value_bytes = hosts * (1 - missed) * _VALUE_BYTES[spec.activations]
+    else:
+        challengers = spec.compete_share * spec.compete_challengers * (spec.router == "compete")
+        value_bytes = (spec.k + challengers) * DTYPE_BYTES[model.dtype]
+    values = pace.local_batch * _sample_tokens(pace.run) * model.layers * model.width
+    return _TRANSFERS * values * value_bytes * (1 - 1 / pace.nodes)
+
+
+def _backup_bytes_s(run: RunSpec, nodes: int) -> float:
+    spec = run.settings(MoeSpec)
+    hosted = expert_count(run) / nodes * expert_parameters(sizes_of(run), spec)
+    state = hosted * DTYPE_BYTES[run.model.dtype] * (1 + optimizer_vectors(run.optimizer))
+    return min(spec.keepers, nodes - 1) * state / spec.snapshot_every_s

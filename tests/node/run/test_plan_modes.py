@@ -1,0 +1,119 @@
+"""Forecasts of gossip teams and remote experts, and the advice of `murmura new` that follows."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from murmura.moe.load import load
+from murmura.node.cli.entry import run as cli
+from murmura.node.create.choices import Choices
+from murmura.node.create.faster_mode import faster_mode_warning
+from murmura.node.create.run_file import create_run_file
+from murmura.node.run.equivalents import in_other_modes
+from murmura.node.run.file import read_run_file
+from murmura.node.run.plan import plan_at_speed
+from tests.node.run.test_plan_elsewhere import SPEED, write_run
+
+HOME = 2.5e6
+LAB = 12.5e9
+GB = 1 << 30
+MOE = f"""
+[model.mixture]
+experts = 16
+active = 2
+parameters = {32 * 16 * 3 * 4096 * 1024}
+[moe]
+grid = [16]
+hidden = 1024
+recipe = "pretraining"
+trunk_codec = "e3m0"
+average_every = 16
+snapshot_every_s = 600
+"""
+
+
+@pytest.fixture
+def run_file(tmp_path):
+    return write_run(tmp_path, MOE, mode="moe")
+
+
+@pytest.fixture
+def runs(run_file):
+    return {run.mode: run for run in in_other_modes(read_run_file(run_file))}
+
+
+def test_remote_experts_suit_a_lab_and_not_homes(run_file, capsys):
+    def planned(upload):
+        assert cli(["plan", str(run_file), *SPEED, "--upload", upload, "--json"]) == 0
+        return json.loads(capsys.readouterr().out)
+
+    home = planned("20Mbit")
+    rows = {row["mode"]: row for row in home["plans"]}
+    assert rows.keys() == {"moe", "collective", "gossip", "pipeline"}
+    assert "upload link" in rows["moe"]["limit"]
+    assert rows["moe"]["sent_bytes_per_day"] == pytest.approx(86_400 * HOME)
+    assert rows["moe"]["memory_bytes"] < rows["collective"]["memory_bytes"]
+    assert home["recommended_mode"] in ("collective", "gossip")
+    assert rows["moe"]["speedup"] < 0.1 < 3 < planned("100Gbit")["plans"][0]["speedup"]
+
+
+def test_a_mixture_in_another_mode_is_compared_with_remote_experts(runs):
+    assert "moe" in [run.mode for run in in_other_modes(runs["collective"])]
+
+
+def test_a_row_goes_once_to_a_host_that_has_any_of_its_experts(runs):
+    reached = 1 - (8 / 16) * (7 / 15)
+    rows = 32 * 500 * 32 * reached
+    assert load(runs["moe"], 2).sent_bytes == pytest.approx(5 * rows * 4096 * 1.0625)
+    assert load(runs["moe"], 1).sent_bytes == 0
+
+
+def test_a_gossip_team_finishes_sooner_and_a_slow_link_costs_quality(runs):
+    def planned(nodes, upload):
+        return plan_at_speed(runs["gossip"], nodes=nodes, rate=20, upload_bytes_s=upload)
+
+    fast = planned(4, LAB)
+    slow = planned(4, HOME / 5)
+    assert planned(1, LAB).seconds == pytest.approx(4 * fast.seconds, rel=0.01)
+    assert slow.speedup / slow.times_one_machine < 0.9 * fast.speedup / fast.times_one_machine
+    assert slow.sent_bytes_per_day == pytest.approx(86_400 * HOME / 10, rel=0.1)
+
+
+@pytest.mark.parametrize(
+    ("mode", "upload", "memory", "advised"),
+    [
+        ("moe", 0, 999, "--mode"),
+        ("moe", HOME, 120, "--stages 3"),
+        ("moe", HOME, 8, None),
+        ("moe", LAB, 999, None),
+        ("collective", HOME, 999, None),
+        ("gossip", HOME, 999, None),
+    ],
+)
+def test_new_warns_of_a_much_faster_mode_that_fits(runs, mode, upload, memory, advised):
+    run = runs[mode]
+    found = SimpleNamespace(model=run.model, cores=64, data=SimpleNamespace(sequence_tokens=500))
+    choices = Choices(model="model", upload=upload, memory=(memory * GB,))
+    lines = list(faster_mode_warning(run, choices, found))
+    assert len(lines) == bool(advised)
+    assert all(advised in line for line in lines)
+
+
+@pytest.mark.parametrize("own_data", [False, True])
+def test_new_lengthens_the_interval_of_gossip_for_a_slow_link(tmp_path, own_data):
+    text = tmp_path / "text.txt"
+    text.write_text("".join(f"line {number}\n" for number in range(5000)))
+
+    def created(upload):
+        said = []
+        choices = Choices(mode="gossip", own_data=own_data, upload=upload)
+        (tmp_path / "run.toml").write_text(create_run_file(str(text), choices, said.append))
+        return read_run_file(tmp_path / "run.toml").table, " ".join(said)
+
+    usual, _ = created(0)
+    slow, said = created(100)
+    assert created(LAB)[0] == usual
+    assert slow.batches > usual.batches
+    assert slow.lead_max == 2 * slow.batches * own_data
+    assert "exchange fewer than 8 times" in said
