@@ -77,7 +77,7 @@ from murmura.protocols.gossip.messages import Leaving, PushAnswer, Report, Verdi
 from murmura.protocols.gossip.neighbourhood import Neighbourhood
 from murmura.protocols.gossip.pushes import ModelLayout, PeerStatus, Pushes
 from murmura.protocols.gossip.settings import GossipSpec
-from murmura.protocols.gossip.team.team import Team
+from murmura.protocols.gossip.team import Team
 from murmura.protocols.gossip.topology import Topology
 from murmura.protocols.ids import PeerID
 

@@ -1,4 +1,4 @@
-"""The tensors of `protocols.gossip.team.agreement`: serves our final model, and tests those of others."""
+"""The tensors of `protocols.gossip.agreement`: serves our final model, and tests those of others."""
 
 from __future__ import annotations
 

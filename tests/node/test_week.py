@@ -60,6 +60,7 @@ class Week:
         async with trio.open_nursery() as nursery:
             world = dataclasses.replace(self.world, nursery=nursery, _names=next(self._count))
             node = self.nodes[name] = await world.node(name, threads=1, nice=0, **flags)
+            node.transfers.data_place = flags["data"]
             self._directories[name] = world.dht.directories[-1]
             self._invite = self._invite or invite_of(node)
             for other in self.nodes.values():  # as the DHT would

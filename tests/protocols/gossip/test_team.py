@@ -8,14 +8,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from murmura.protocols.core import ContactsFound, Received
+from murmura.protocols.gossip.agreement import Agreement
 from murmura.protocols.gossip.events import FinalFetched
 from murmura.protocols.gossip.gossip import Gossip
 from murmura.protocols.gossip.messages import Report, decode_message_untrusted, encode_message
 from murmura.protocols.gossip.pushes import ModelLayout
+from murmura.protocols.gossip.roster import Roster
 from murmura.protocols.gossip.settings import GossipSpec
-from murmura.protocols.gossip.team.agreement import Agreement
-from murmura.protocols.gossip.team.roster import Roster
-from murmura.protocols.gossip.team.tally import Tally
+from murmura.protocols.gossip.tally import Tally
 from murmura.protocols.schema import SchemaError
 from tests.protocols.gossip.peers import peer
 

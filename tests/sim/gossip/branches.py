@@ -14,6 +14,9 @@ _GOSSIP: Final = Path(__file__).parents[3] / "protocols" / "gossip"
 _SHELL_ONLY: Final = ("__init__", "claims", "messages", "settings")
 """Forms and checks of what is sent and configured; claims are of the data, and no peer's of this core."""
 
+_TEAM_ONLY: Final = ("agreement", "chunks", "roster", "tally", "team", "work")
+
+_TEAM: Final = "only with `one_model`, which team/test_team.py simulates"
 _MANY: Final = "needs thousands of peers"
 _SHELL: Final = "the shell would answer what was not asked; the simulated one does not"
 _EXCUSED: Final = {
@@ -36,7 +39,7 @@ MEASURED: Final = Measured(
     {
         f"murmura.protocols.gossip.{path.stem}": path
         for path in sorted(_GOSSIP.glob("*.py"))
-        if path.stem not in _SHELL_ONLY
+        if path.stem not in (*_SHELL_ONLY, *_TEAM_ONLY)
     },
     _EXCUSED,
 )

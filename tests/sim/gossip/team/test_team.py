@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from murmura.protocols.gossip.team.tally import FASTER_MAX
+from murmura.protocols.gossip.tally import FASTER_MAX
 from tests.sim.gossip.team.world import BATCH, DIVIDED, FORGED, OWN_DATA, TeamWorld, draw_world
 
 pytestmark = pytest.mark.sim

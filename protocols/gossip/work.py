@@ -6,10 +6,10 @@ import math
 import statistics
 from typing import Final
 
+from murmura.protocols.gossip.chunks import Chunks
 from murmura.protocols.gossip.events import Assignment, TrainBatch
-from murmura.protocols.gossip.team.chunks import Chunks
-from murmura.protocols.gossip.team.roster import Roster
-from murmura.protocols.gossip.team.tally import Tally
+from murmura.protocols.gossip.roster import Roster
+from murmura.protocols.gossip.tally import Tally
 
 _SLOWER_MAX: Final = 8
 """A minority can slow a peer down by at most this factor."""

@@ -12,7 +12,7 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Final
 
-from murmura.protocols.gossip.team.roster import Roster
+from murmura.protocols.gossip.roster import Roster
 from murmura.protocols.ids import PeerID
 
 FASTER_MAX: Final = 4

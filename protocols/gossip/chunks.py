@@ -11,7 +11,7 @@ import itertools
 from collections.abc import Sequence
 from typing import Final
 
-from murmura.protocols.gossip.team.roster import Roster
+from murmura.protocols.gossip.roster import Roster
 from murmura.protocols.ids import PeerID
 
 _CHUNKS: Final = 1024

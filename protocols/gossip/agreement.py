@@ -26,7 +26,7 @@ from typing import Final
 
 from murmura.protocols.gossip.events import FetchFinal, FinalFetched
 from murmura.protocols.gossip.messages import Report
-from murmura.protocols.gossip.team.roster import Roster
+from murmura.protocols.gossip.roster import Roster
 from murmura.protocols.ids import PeerID
 
 STRAGGLERS_S: Final = 10.0

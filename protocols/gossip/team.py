@@ -15,6 +15,7 @@ from dataclasses import replace
 from typing import Final
 
 from murmura.protocols.core import ContactsFound, PeerDown, Received, Send, Trained
+from murmura.protocols.gossip.agreement import STRAGGLERS_S, Agreement
 from murmura.protocols.gossip.catching_up import LEAD_MIN
 from murmura.protocols.gossip.events import (
     Averaged,
@@ -32,10 +33,9 @@ from murmura.protocols.gossip.events import (
 )
 from murmura.protocols.gossip.messages import Leaving, Report
 from murmura.protocols.gossip.neighbourhood import Neighbourhood
+from murmura.protocols.gossip.roster import REPORT_EVERY_S, Roster
 from murmura.protocols.gossip.settings import GossipSpec
-from murmura.protocols.gossip.team.agreement import STRAGGLERS_S, Agreement
-from murmura.protocols.gossip.team.roster import REPORT_EVERY_S, Roster
-from murmura.protocols.gossip.team.work import DividedWork, OwnWork
+from murmura.protocols.gossip.work import DividedWork, OwnWork
 from murmura.protocols.ids import PeerID
 
 _ENDING_TICK_S: Final = 1.0
