@@ -100,7 +100,7 @@ class Agreement:
         """Note the model that we now have."""
         if self.root:
             self.settled = self.confirmed = False
-        else:  # a model that we refused during training is judged anew
+        else:  # a model that we refused during training is judged again
             self._rivals.clear()
         self.root = root
         self._proposed_s = min(self._proposed_s, now_s)

@@ -101,7 +101,7 @@ class GossipSpec:
     def check_run(self, run: RunSpec) -> None:
         """Refuse a model that cannot learn from the run's data, and data that a team cannot share."""
         check_learns(run)
-        if self.one_model and not (run.data.is_text or run.data.is_labelled):
+        if self.one_model and run.data.is_scripted:
             raise SchemaError("gossip.one_model", "is not available to scripts")
         if self.recipe and (run.has_own_data or not run.data.is_ordered):
             raise SchemaError("gossip.recipe", "needs shared data, as `murmura new` describes it")
