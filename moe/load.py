@@ -11,6 +11,7 @@ from typing import Final
 
 from murmura.moe.forecast import expert_count, expert_parameters, trunk_parameters
 from murmura.protocols.frames import DTYPE_BYTES
+from murmura.protocols.gossip.trust import probe_rows, tested_models, tested_steps
 from murmura.protocols.moe.settings import MoeSpec, sizes_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.gossip.load import Pace
@@ -20,6 +21,7 @@ from murmura.swarm.models.footprint import optimizer_vectors
 _VALUE_BYTES: Final = {"int8": 1.0625, "bfloat16": 2.0}
 _TRANSFERS: Final = 5
 """Of a row: the input and the output, then the input again and both gradients."""
+_FORWARD_TRANSFERS: Final = 2
 _LOCAL_BYTES_S: Final = 1e9 / 8
 """A link of this speed is taken to be a local network."""
 _LOCAL_ROUND_TRIP_S: Final = 0.001
@@ -103,8 +105,22 @@ def _call_bytes(pace: Pace) -> float:
     else:
         challengers = spec.compete_share * spec.compete_challengers * (spec.router == "compete")
         value_bytes = (spec.k + challengers) * DTYPE_BYTES[model.dtype]
-    values = pace.local_batch * _sample_tokens(pace.run) * model.layers * model.width
-    return _TRANSFERS * values * value_bytes * (1 - 1 / pace.nodes)
+    values = _sample_tokens(pace.run) * model.layers * model.width
+    scored = _scored_samples(pace) / pace.local_steps
+    transfers = _TRANSFERS * pace.local_batch + _FORWARD_TRANSFERS * scored
+    return transfers * values * value_bytes * (1 - 1 / pace.nodes)
+
+
+def _scored_samples(pace: Pace) -> float:
+    """Return the samples on which a node validates and screens during the whole run."""
+    training = pace.run.training
+    steps = training.steps - pace.run.first_step
+    evaluations = 1 + steps / training.evaluate_every if training.evaluate_every else 0
+    trunks = 1 + pace.spec.neighbours_among(pace.nodes)
+    probe = min(training.batch, probe_rows(pace.run.model.context))
+    screened = trunks * probe * tested_models(pace.local_steps / pace.spec.batches)
+    gains = 2 * pace.local_batch * tested_steps(pace.local_steps) if pace.spec.recipe else 0
+    return evaluations * training.evaluation_samples + screened + gains
 
 
 def _backup_bytes_s(run: RunSpec, nodes: int) -> float:

@@ -84,9 +84,12 @@ class ReferenceHeld:
 
 @dataclass(frozen=True, slots=True)
 class SelfTest:
-    """What the sender has found about its own training. It exposes faults, but not lies."""
+    """What the sender has found about its own training. It exposes faults, but not lies.
 
-    learns: bool = False
+    None means untested.
+    """
+
+    learns: bool | None = None
     """With different data: its updates suit its data, and its labels follow from its text. Our data
     alone cannot tell a very different language from random labels.
     """

@@ -20,6 +20,8 @@ SAME_DATA: Final = Margin(0.03, 0.01)
 OTHER_DATA: Final = Margin(0.5, 0.15)
 """A member with Python code raised a byte model's loss on English by 0.2, and the reverse by 0.6."""
 _LEARNS_OTHER_DATA: Final = Margin(2.0, 0.5)
+_FAILS_OTHER_DATA: Final = Margin(0.1, 0.03)
+"""These two apply if the sender passes its own test, and if it fails while we pass ours."""
 _PROBATION: Final = 8
 """Good models before a very far one counts. Far too high a learning rate is better at first."""
 _RADIUS: Final = 3.0
@@ -32,6 +34,13 @@ _FAULT_DOUBT: Final = 3
 _DOUBT_MAX: Final = 24
 _TEST_EVERY: Final = 4
 """After this many good models, a neighbour's loss is tested only for one in this many."""
+_PROBE_ROWS_MIN: Final = 4
+_PROBE_TARGETS: Final = 1024
+GAINS: Final = 8
+"""The measured steps behind `SelfTest.gain`."""
+FIRST_GAINS_EVERY: Final = 4
+GAIN_EVERY: Final = 16
+"""Two forward passes in this many steps add 4% to the computation."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,6 +65,7 @@ class OwnLoss:
 
     loss: float = 0.0
     progress: float = 0.0
+    learns: bool | None = None
     gain: float = 0.0
     """The lowest of our recent values for `SelfTest.gain`."""
 
@@ -145,7 +155,7 @@ class Trust:
             return ""  # nobody shows what other data does to our loss
         loss = own.loss + found.rise
         expected = own.loss + own.progress + _USUAL_RISES * usual.rise
-        if self._margin(found).is_exceeded(expected, loss):
+        if self._margin(found, own).is_exceeded(expected, loss):
             return "its model raises the loss"
         if is_far and SAME_DATA.is_exceeded(expected, loss):
             return "its model is far from the others"
@@ -157,7 +167,26 @@ class Trust:
             return "its steps learn almost nothing"
         return ""
 
-    def _margin(self, found: Finding) -> Margin:
+    def _margin(self, found: Finding, own: OwnLoss) -> Margin:
         if self._same_data:
             return SAME_DATA
+        if own.learns and found.self_test.learns is False:
+            return _FAILS_OTHER_DATA
         return _LEARNS_OTHER_DATA if found.self_test.learns else OTHER_DATA
+
+
+def probe_rows(row_targets: int) -> int:
+    """Return how many rows of a batch test a model."""
+    return max(_PROBE_ROWS_MIN, _PROBE_TARGETS // row_targets)
+
+
+def tested_models(pushes: float) -> float:
+    """Return how many of a sound neighbour's models have their loss tested."""
+    first = min(pushes, _TEST_EVERY)
+    return first + (pushes - first) / _TEST_EVERY
+
+
+def tested_steps(steps: float) -> float:
+    """Return how many of a team member's steps have their gain measured."""
+    first = min(steps, GAINS * FIRST_GAINS_EVERY)
+    return first / FIRST_GAINS_EVERY + (steps - first) / GAIN_EVERY

@@ -14,7 +14,7 @@ from typing import Final
 from torch import Tensor
 
 from murmura.protocols.gossip.messages import UNTESTED, SelfTest
-from murmura.protocols.gossip.trust import SAME_DATA, Finding, OwnLoss, Trust
+from murmura.protocols.gossip.trust import GAINS, SAME_DATA, Finding, OwnLoss, Trust, probe_rows
 from murmura.protocols.ids import PeerID
 from murmura.swarm.data.sequences import IGNORED
 from murmura.swarm.gossip.arithmetic import distance
@@ -27,13 +27,10 @@ log = logging.getLogger(__name__)
 
 _UPDATE_DECAY: Final = 0.9
 """Earlier updates count too, because a neighbour may be at an earlier point of the schedule."""
-_PROBE_ROWS_MIN: Final = 4
-_PROBE_TARGETS: Final = 1024
 _PROBE_TESTS: Final = 8
 """A probe is reused for this many tests, which shows our own progress on it."""
 _FIRST_BATCH: Final = 1 << 20
 """Far from the batches that were just trained, which favour our model."""
-_GAINS: Final = 8
 _SELF_TEST_EVERY: Final = 4
 _PREFERENCE_MIN: Final = 0.5
 """In nats. A model that has learned less cannot show that another has forgotten it."""
@@ -69,7 +66,7 @@ class Screen:
         """Our snapshots since that one."""
         self._own = OwnLoss()
         self._snapshots = 0
-        self._gains = deque[float](maxlen=_GAINS)
+        self._gains = deque[float](maxlen=GAINS)
         self.self_test = UNTESTED
 
     @property
@@ -83,7 +80,7 @@ class Screen:
 
     @property
     def has_gains(self) -> bool:
-        return len(self._gains) == _GAINS
+        return len(self._gains) == GAINS
 
     def note_gain(self, gain: float) -> None:
         """Record one step's value for `SelfTest.gain`."""
@@ -141,7 +138,8 @@ class Screen:
             spool.release(model)
         known = self.refused
         gain = min(self._gains) if self.has_gains else 0.0
-        weights = self._trust.judge(findings, replace(self._own, gain=gain), neighbours)
+        own_loss = replace(self._own, learns=self.self_test.learns, gain=gain)
+        weights = self._trust.judge(findings, own_loss, neighbours)
         for peer in self.refused.keys() - known.keys():
             log.warning("refusing a member's models: peer=%s reason=%s", peer, self.refused[peer])
         return weights
@@ -152,7 +150,7 @@ class Screen:
             return self._probe
         if self._probe is None or self._tests % _PROBE_TESTS == 0:
             batch = evaluator.batches(_FIRST_BATCH + self._tests)
-            rows = max(_PROBE_ROWS_MIN, _PROBE_TARGETS // batch.y[0].numel())
+            rows = probe_rows(batch.y[0].numel())
             self._probe = replace(batch, x=batch.x[:rows], y=batch.y[:rows])
             self._own = OwnLoss(self._loss(own, self._probe), self._own.progress)
         else:

@@ -11,6 +11,7 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.gossip.events import Assignment
+from murmura.protocols.gossip.trust import FIRST_GAINS_EVERY, GAIN_EVERY
 from murmura.protocols.validation import Validation
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.hosting.schedule import learning_rate
@@ -19,9 +20,6 @@ from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import RunContext
 
 _DATA_WAIT_S: Final = 5.0
-_FIRST_TESTS_EVERY: Final = 4
-_TESTS_EVERY: Final = 16
-"""Two forward passes in this many steps add 4% to the computation."""
 
 
 class Steps:
@@ -78,7 +76,7 @@ class Steps:
         models = self._models
         evaluator = models.learner.evaluator
         self._untested += 1
-        is_due = self._untested >= (_TESTS_EVERY if models.screen.has_gains else _FIRST_TESTS_EVERY)
+        is_due = self._untested >= (GAIN_EVERY if models.screen.has_gains else FIRST_GAINS_EVERY)
         rate = learning_rate(self._optimizer, step=assignment.progress, steps=self._training.steps)
         if not (models.spec.screen and evaluator and is_due and rate):
             return self._train_share(assignment, correction)

@@ -161,6 +161,12 @@ def test_a_suspended_member_is_named() -> None:
     assert line in status_lines(report)
 
 
+def test_a_refused_neighbour_is_named() -> None:
+    report = copy.deepcopy(STATUS)
+    report["services"]["pipeline"]["suspects"] = [{"peer_id": "12D3", "reason": "why"}]
+    assert "suspect    12D3: why; this node refuses its models" in status_lines(report)
+
+
 @pytest.mark.parametrize(
     ("facts", "healthy", "word"),
     [

@@ -65,7 +65,8 @@ def test_a_mixture_in_another_mode_is_compared_with_remote_experts(runs):
 def test_a_row_goes_once_to_a_host_that_has_any_of_its_experts(runs):
     reached = 1 - (8 / 16) * (7 / 15)
     rows = 32 * 500 * 32 * reached
-    assert load(runs["moe"], 2).sent_bytes == pytest.approx(5 * rows * 4096 * 1.0625)
+    training = 5 * rows * 4096 * 1.0625
+    assert 1.05 * training < load(runs["moe"], 2).sent_bytes < 1.15 * training  # with tests of loss
     assert load(runs["moe"], 1).sent_bytes == 0
 
 

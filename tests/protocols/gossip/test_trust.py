@@ -98,3 +98,10 @@ def test_a_proven_neighbour_is_tested_less_often_unless_its_model_is_far():
 def test_useless_steps_are_refused_by_a_peer_whose_own_steps_always_gain(own_gain, gain, expected):
     findings = {OTHER: Finding(self_test=SelfTest(gain=gain))}
     assert Trust(same_data=True).judge(findings, OwnLoss(gain=own_gain), [SOUND]) == [expected]
+
+
+@pytest.mark.parametrize(("we_learn", "expected"), [(True, 0), (False, 1)])
+def test_a_failed_self_test_narrows_the_margin_once_we_pass_ours(we_learn, expected):
+    findings = {OTHER: Finding(has_loss=True, rise=0.4, self_test=SelfTest(learns=False))}
+    own = OwnLoss(2.0, learns=we_learn)
+    assert Trust(same_data=False).judge(findings, own, [SOUND]) == [expected]
