@@ -19,11 +19,36 @@ _TEAM_ONLY: Final = ("agreement", "chunks", "roster", "tally", "team", "work")
 _TEAM: Final = "only with `one_model`, which team/test_team.py simulates"
 _MANY: Final = "needs thousands of peers"
 _SHELL: Final = "the shell would answer what was not asked; the simulated one does not"
+_TEAM_BRANCHES: Final = (
+    "handle: if self.team is None: no",
+    "_handle: case FinalFetched() | FinalFailed(): yes",
+    "_started: if self.team: yes",
+    "_job_done: case FinalStored(): yes",
+    "_job_done: case ModelProposed(_, sequence): yes",
+    "_job_done: if self.team is None or self._takes_models: no",
+    "_next_job: if self.team and (not self.divergence.halted): yes",
+    "_final_job: if self.team is None or not self.finished or self.divergence.halted: no",
+    "_received: if self.team and isinstance(message, Report): yes",
+    "_follow: if team.is_over and (not self.finished) and team.takes_models: yes",
+    "_follow: if team.is_over and (not self.finished) and team.takes_models: no",
+    "_follow: if not self.divergence.halted: yes",
+    "_follow: if not self.divergence.halted: no",
+    "_next_job: if self.team.catch_up(now_s): yes",
+    "_next_job: if self.team.catch_up(now_s): no",
+    "_final_job: if self.team.takes_models and self.team.gathers(now_s): yes",
+    "_final_job: if self.team.takes_models and self.team.gathers(now_s): no",
+    "_final_job: for part in range(self._parts): yes",
+    "_final_job: for part in range(self._parts): no",
+    "_final_job: if self.team.takes_models and self._inbox.count(part) and (part not in self._closed): yes",
+    "_final_job: if self.team.takes_models and self._inbox.count(part) and (part not in self._closed): no",
+)
 _EXCUSED: Final = {
+    **{f"gossip.Gossip.{name}": _TEAM for name in _TEAM_BRANCHES},
+    "gossip.Gossip._count_batch: if not self.divergence.halted: no": "simulated divergence is too rare to halt a peer",
     "gossip.Gossip._job_done: if type(event) is not self._awaited: yes": _SHELL,
     "pushes.Pushes.answered: if peer is None: yes": _SHELL,
     "pushes.Pushes.failed: if peer is None: yes": _SHELL,
-    "pushes.Pushes._end: if peer is not None: no": _SHELL,
+    "pushes.Pushes._end: if peer is None: yes": _SHELL,
     "gossip.Gossip._drain: if self._leave_by_s is not None: yes": "a simulated peer is told to leave once",
     "gossip.Gossip._started: if self._trained < self._trained_min or self.awaits_holder: yes":
         "simulated peers have data; tests/node/test_late_member.py has one without",
