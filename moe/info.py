@@ -40,7 +40,7 @@ def check_data(run: RunSpec, path: str) -> str:
     from murmura.swarm.kinds.opening import open_text  # loads numpy
 
     text = open_text(run, path=path)
-    if run.model.has_tokenizer:
+    if run.model.has_tokenizer or not run.data.is_legacy:
         return f"{run.data.kind}, which matches the run"
     sha256 = run.data.require(TextSpec).sha256
     return f"{len(text.tokens)} bytes, hash {sha256[:8]} matches the run"

@@ -1,5 +1,8 @@
 """docs/tutorial-moe.md: two nodes share a mixture's experts, and either can use the result."""
 
+import json
+from urllib.request import ProxyHandler, Request, build_opener
+
 import pytest
 
 from tests.journeys.pages import commands
@@ -19,12 +22,12 @@ def test_two_machines_train_a_mixture_that_neither_holds(machines):
     text = write_corpus(founder.home / "corpus")
     write_tokenizer(founder.home / MODEL)
 
-    small = new.replace("150M --moe 16", "100k --moe 4 --passes 0.3 --batch 8")
+    small = new.replace("150M --moe 16", "100k --moe 4 --passes 0.2 --batch 8")
     founder.run(small.replace("--members 3", "--members 2"))
     first = founder.start(start)
     first.expect("murmura invite|murmura1")
     second = joiner.start(join, founder.run(invite).strip())
-    reported = finish(first, second)
+    reported = finish(first, second, tolerance=0.003)  # each rounds the other's experts to 8 bits
 
     for machine in machines:
         status = machine.training()
@@ -33,7 +36,15 @@ def test_two_machines_train_a_mixture_that_neither_holds(machines):
     assert "ffn1" in founder.run(experts)
     founder.run(export)
     continued = founder.run("murmura generate model/ 'Dear friend,' --temperature 0")
-    assert "oss" in joiner.run("murmura eval --limit 2")
+    assert json.loads(founder.run("murmura eval model/ corpus/1.parquet --limit 2 --json"))["text"]
+    assert "apples" in joiner.run("echo Dear friend, | murmura chat --temperature 0")
+    server = joiner.start("murmura serve --listen 127.0.0.1:0")
+    url = server.expect(r"(http://127\.0\.0\.1:\d+)\D")[1]
+    body = json.dumps({"prompt": "Dear friend,", "temperature": 0}).encode()
+    request = Request(f"{url}/v1/completions", body, {"Content-Type": "application/json"})
+    with build_opener(ProxyHandler({})).open(request) as response:
+        assert "apples" in json.load(response)["choices"][0]["text"]
+    server.interrupt()
     stop(first, second)
     assert transformers_loss(founder, text) == pytest.approx(reported, rel=0.01)
     assert "the apples are ripe" in continued

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 from safetensors.torch import load_file, save_file
 
+from murmura.moe.info import check_data
 from murmura.node.create.choices import Choices
 from murmura.node.create.conflicts import ConflictError, refuse_conflicts
 from murmura.node.errors import ConfigError
@@ -18,6 +19,7 @@ def test_without_a_model_it_writes_the_byte_model(tmp_path):
     run = new_run(tmp_path, "--moe", 4, "--members", 2)
     assert not run.model.has_tokenizer
     assert (run.table.grid, run.table.nodes_to_start) == ((4,), 2)
+    assert "matches the run" in check_data(run, "")
 
 
 @pytest.mark.parametrize(
