@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+import torch
 import trio
 from torch import Tensor
 
@@ -26,6 +27,7 @@ from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.schema import encode
 from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import CALL_FAILURES, Answer, CallError, Refusal, WireTensor
+from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.resources import Resources
 
 log = logging.getLogger(__name__)
@@ -45,8 +47,8 @@ class Exchange:
     rows: Rows
     result: Result | None = None
     versions: Sequence[int] = ()
-    overflows: bool = False
-    """This node's own experts gave values that are not finite. A peer is not believed."""
+    error: Exception | None = None
+    """A failure of this node's own experts that waiting would not end. A peer is not believed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,7 +86,10 @@ class LayerCalls:
             reply, exchange.result = await self.local.apply(exchange.call, exchange.rows)
             exchange.versions = reply.versions
         except Refusal as refusal:
-            exchange.overflows = refusal.reply.code == "diverged"
+            if refusal.reply.code == "diverged":
+                exchange.error = NonFiniteError("an expert has diverged")
+        except torch.OutOfMemoryError as error:  # the waiting pass itself holds the memory
+            exchange.error = error
 
     async def _remote(self, exchange: Exchange) -> None:
         wires = await self.resources.codec.run_own(self.local.codec.encode_rows, exchange.rows)
@@ -147,9 +152,8 @@ class LayerCalls:
         place = exchange.call.experts.index(expert)
         output = Output(exchange.call.generations[place], exchange.versions[place])
         unweighted = y[index] / rows.weights[index, slots, None]
-        return Answered(self._uids(exchange)[place], exchange.host, unweighted, output), rows.x[
-            index
-        ]
+        answered = Answered(self._uids(exchange)[place], exchange.host, unweighted, output)
+        return answered, rows.x[index]
 
     def _failed(self, exchange: Exchange, error: Exception) -> None:
         why: Absent = "wrong" if isinstance(error, RemoteProtocolError) else "gone"

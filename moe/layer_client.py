@@ -38,7 +38,10 @@ class _Pass:
 
 
 class LayerClient:
-    """Results are NaN if the model has diverged. Raises BridgeClosedError, StepInterruptedError."""
+    """Results are NaN if the model has diverged.
+
+    Raises BridgeClosedError, StepInterruptedError, torch.OutOfMemoryError.
+    """
 
     def __init__(self, calls: LayerCalls) -> None:
         self._calls = calls
@@ -87,8 +90,8 @@ class LayerClient:
             self._bridge.call(self._calls.run, [exchange for _, exchange in shares])
             advance()
             for index, exchange in shares:
-                if exchange.overflows:
-                    raise NonFiniteError("an expert has diverged")
+                if exchange.error is not None:
+                    raise exchange.error
                 if exchange.result is not None:
                     pending -= set(exchange.call.experts)
                     work.versions.update(zip(exchange.call.experts, exchange.versions, strict=True))

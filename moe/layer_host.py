@@ -6,6 +6,7 @@ It therefore takes the steps of a single process, however the trainers divide th
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -38,6 +39,8 @@ from murmura.swarm.hosting.errors import StepInterruptedError
 from murmura.swarm.hosting.finite import require_finite
 from murmura.swarm.hosting.module import GRADIENT_MAX
 from murmura.swarm.hosting.schedule import learning_rate
+
+log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
@@ -77,10 +80,14 @@ class LayerHost:
         if call.backward is not None and self._is_faulty(incoming.peer):
             weightless = Microbatch(sequences=0.0, step=0)
             call = replace(call, backward=replace(call.backward, microbatch=weightless))
-        return await self._queue(self._answer, call, incoming.tensors)
+        try:
+            return await self._queue(self._answer, call, incoming.tensors)
+        except torch.OutOfMemoryError as error:
+            log.warning("out of memory: layer=%d peer=%s", call.layer, incoming.peer)
+            raise Refusal("busy", "the device is out of memory", 1.0) from error
 
     async def apply(self, call: LayerCall, rows: Rows) -> tuple[LayerReply, Result]:
-        """Handle this node's own call, whose rows are not encoded. Raises Refusal."""
+        """Handle this node's own call, without encoding. Raises Refusal, torch.OutOfMemoryError."""
         return await self._queue(self._apply, call, rows)
 
     async def _queue(self, work: Callable[..., T], call: LayerCall, body: object) -> T:
@@ -91,8 +98,6 @@ class LayerHost:
         try:
             with as_refusals():
                 return await self._compute.run(work, experts, call, body)
-        except torch.OutOfMemoryError as error:
-            raise Refusal("busy", "the device is out of memory", 1.0) from error
         except StepInterruptedError as error:
             raise Refusal("draining", "this node is shutting down") from error
 

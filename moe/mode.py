@@ -112,14 +112,17 @@ class MoeMode:
 
     @property
     def limits(self) -> Limits:
-        """Answers are rows of experts, their parameters, verdicts, offers, manifests and chunks."""
+        """Answers are rows of experts, their parameters, verdicts, offers, manifests and chunks.
+
+        These limits also apply to requests while the mode restarts.
+        """
         rows_bytes = self._run.training.batch * self._model.context * self._model.width * 8
         if self._model.has_tokenizer:
             rows_bytes = LAYER_LIMITS.body_bytes_max
         return Limits(
             header_bytes_max=HEADER_BYTES if self._run.start is None else _LIST_BYTES,
             body_bytes_max=max(MANIFEST_BYTES_MAX, rows_bytes, expert_bytes_max(self._run)),
-            tensors_max=3,
+            tensors_max=LAYER_LIMITS.tensors_max,
         )
 
     def wire(self) -> Mapping[str, Endpoint]:
@@ -146,7 +149,10 @@ class MoeMode:
         if not await self._can_build_experts(resources):
             task_status.started()
             await trio.sleep_forever()
-        self._capacity = await find_capacity(self._context, resources.compute, self._device)
+        if self._peer is None:  # after a restart, this node's own state would count as taken
+            self._capacity = await find_capacity(self._context, resources.compute, self._device)
+        else:
+            self._peer.server.experts.clear()  # the previous trunk would keep them in memory
         parts = 1 + self._experts
         self._initial = initial_state(self._context, resources, lambda: self._capacities, parts)
         peer = self._peer = self._new_peer(resources)

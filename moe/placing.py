@@ -112,7 +112,12 @@ _ASK_S: Final = 5.0
 _PROBE_S: Final = 3.0
 _PROBES: Final = 2
 _COPIES_MAX: Final = 16
-"""Backups in flight, and likewise adoptions. Each holds a copy of an expert in memory."""
+"""Adoptions in flight, and likewise creations. Each may hold a copy of an expert in memory."""
+_BACKUPS_MAX: Final = 4
+"""Each occupies one of the few streams to its keeper, which our own fetches and calls need too."""
+_SEARCHES_MAX: Final = 8
+"""More would wait for a stream until their deadline, and their keepers would seem silent."""
+_BACKUP_BYTES_PER_S_MIN: Final = 256 * 1024
 _KEEP_S: Final = 30.0
 """Time allowed for a keeper to fetch a snapshot, or a successor to fetch and build the expert."""
 
@@ -191,7 +196,9 @@ class ExpertPlacing:
             nodes_to_start=spec.nodes_to_start,
             starts_evenly=saves_memory,
         )
-        self._backups = trio.CapacityLimiter(_COPIES_MAX)
+        self._backups = trio.CapacityLimiter(_BACKUPS_MAX)
+        self._searches = trio.CapacityLimiter(_SEARCHES_MAX)
+        self._creations = trio.CapacityLimiter(_COPIES_MAX)
         self._adoptions = trio.CapacityLimiter(_COPIES_MAX)
         self._driver: Driver[Event] = Driver(
             handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s
@@ -325,9 +332,9 @@ class ExpertPlacing:
             case Create(uid, generation, lost):
                 if lost:
                     log.error("expert lost, reinitializing it: expert=%s", uid)
-                self._start(self._create, uid, generation)
+                self._start(_in_turn, self._creations, self._create, uid, generation)
             case FindSnapshots(uid, nodes):
-                self._start(self._find_snapshots, uid, nodes)
+                self._start(_in_turn, self._searches, self._find_snapshots, uid, nodes)
             case Adopt(uid, generation, offer, donors):
                 self._start(_in_turn, self._adoptions, self._adopt, uid, generation, offer, donors)
             case AnswerHandOver(uid):
@@ -504,8 +511,9 @@ class ExpertPlacing:
             return
         count = 0
         leaving = list[PeerID]()
+        deadline_s = _KEEP_S + held.snapshot.data.nbytes / _BACKUP_BYTES_PER_S_MIN
         for keeper in keepers:
-            answer = await self.ask(keeper, Keep(held.offer), deadline_s=_KEEP_S)
+            answer = await self._ask_unless_down(keeper, Keep(held.offer), deadline_s)
             if isinstance(answer, Kept) and answer.kept:
                 count += 1
                 self._backed_up[uid] = held.offer.version
@@ -522,7 +530,7 @@ class ExpertPlacing:
         seen: list[tuple[PeerID, Seen]] = []
 
         async def ask(node: PeerID) -> None:
-            answer = await self.ask(node, SnapshotWanted(str(uid)), deadline_s=_ASK_S)
+            answer = await self._ask_unless_down(node, SnapshotWanted(str(uid)), _ASK_S)
             if answer is None or isinstance(answer, str):
                 silent.append(node)
             elif isinstance(answer, Snapshots):
@@ -575,6 +583,14 @@ class ExpertPlacing:
             if alive:
                 break
         self._driver.feed(Probed(trio.current_time(), peer, alive))
+
+    async def _ask_unless_down(
+        self, peer: PeerID, message: Message, deadline_s: float
+    ) -> Message | ErrorCode | None:
+        """For queued requests, which would otherwise time out one after another."""
+        if peer in self.core.membership.down:
+            return None
+        return await self.ask(peer, message, deadline_s=deadline_s)
 
     async def ask(
         self, peer: PeerID, message: Message, *, deadline_s: float

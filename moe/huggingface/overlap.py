@@ -77,6 +77,7 @@ class Overlap:
         lanes = [self._pool.submit(work, own, module, parts) for module in self._modules]
         if errors := [error for lane in lanes if (error := lane.exception())]:
             own.hosted.reset_gradient()
+            self.close()  # a retry may lower the activation budget, which the aliases have copied
             raise errors[0]
         own.hosted.gradient().div_(len(batch.x))
         return sum(lane.result() for lane in lanes) / len(batch.x)

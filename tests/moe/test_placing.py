@@ -11,6 +11,7 @@ import trio
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.assignment import preference
+from murmura.protocols.moe.events import TakeSnapshot
 from murmura.protocols.moe.generation import changes
 from murmura.protocols.moe.messages import (
     HandOver,
@@ -20,11 +21,11 @@ from murmura.protocols.moe.messages import (
     SnapshotWanted,
     signed_bytes,
 )
-from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.swarm.calls import CallError
 from tests import virtual_time
 from tests.moe.keepers import SPEC, UIDS, Keeping, ask, keepers, spread, train, until
-from tests.moe.nodes import RUN
+from tests.moe.nodes import RUN, until_known
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
@@ -260,5 +261,26 @@ def test_who_gives_way_to_a_better_host_record_keeps_what_the_expert_knows_now()
             await until(lambda: uid in host.keeper.kept and host.keeper.kept[uid].version == 5)
             after = await host.keeper._state_of(uid, host.keeper.kept[uid], [])
             assert all(torch.equal(before[name], after[name]) for name in before)
+
+    virtual_time.run(main)
+
+
+def test_two_hosts_with_many_backups_due_leave_streams_for_fetching_them(monkeypatch) -> None:
+    grid = Grid("ffn0", (40,))
+    monkeypatch.setattr("tests.moe.keepers.GRID", grid)
+    monkeypatch.setattr("murmura.protocols.moe.placement.fraction", lambda uid: 1.0)
+    spec = replace(SPEC, grid=grid.sizes, nodes_to_start=2, snapshot_every_s=3600.0)
+
+    async def main() -> None:
+        async with keepers(2, spec=spec) as (_, found):
+            for one in found:
+                await until_known(one.node, len(grid), grid)
+                for uid in one.hosted:
+                    await one.keeper.snapshots.newest(uid)
+            for one, other in zip(found, reversed(found), strict=True):
+                for uid, generation in one.keeper.core.hosting.items():
+                    one.keeper._perform(TakeSnapshot(uid, generation, (other.node.me,)))
+            with trio.fail_after(25.0):  # before any of the calls times out
+                await until(lambda: sum(len(one.keeper.kept) for one in found) == len(grid))
 
     virtual_time.run(main)

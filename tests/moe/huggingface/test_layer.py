@@ -127,6 +127,23 @@ def test_a_leaving_or_diverged_trainer_does_not_wait_for_a_missing_expert(run):
     play(run, script)
 
 
+def test_a_trainer_takes_smaller_microbatches_if_its_own_experts_run_out_of_memory(run):
+    refused = []
+
+    def allocate(module, inputs):
+        if len(inputs[0]) > run.model.context:
+            refused.append(module)
+            raise torch.OutOfMemoryError
+
+    async def script(team):
+        for expert in team.experts.values():
+            expert.hosted.module.register_forward_pre_hook(allocate)
+        return (await in_thread(team.train_step))[0]
+
+    assert math.isfinite(play(run, script, owners=(0, 0, 0, 0)))
+    assert refused
+
+
 def test_a_huge_gradient_is_clipped_and_a_stale_or_faulty_one_trains_nothing(run):
     async def script(team):
         rows = team.rows(1, 2)
