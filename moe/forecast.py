@@ -23,6 +23,8 @@ from murmura.swarm.models.footprint import (
 
 _EXPERTS_SHARE: Final = 2 / 3
 """Of the memory that the trunk leaves. The rest is for activations, transfers and exports."""
+_LAYER_ROWS: Final = 18
+"""What attention, norms and the router keep of a token, in multiples of the width."""
 _VOCABULARY: Final = 256
 _DEVICE_VECTORS: Final = 2
 _TRUNK_VECTORS: Final = 5
@@ -44,7 +46,9 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     name = f"each of {expert_count(run)} experts"
     expert = _state(run, name, expert_parameters(model, spec), _EXPERT_VECTORS)
     if model.has_tokenizer:
-        least = spec.microbatches * activations.size(model.context, Savings(chunked_loss=True))
+        least = trunk_activations(model).size(
+            spec.microbatches * model.context, Savings(chunked_loss=True)
+        )
         least += temporary_bytes(model, whole(model))
         trunk = replace(trunk, activation_bytes_min=least)
         tokens = min(tokens, microbatch_tokens(model, None, on_cpu=True))
@@ -81,6 +85,14 @@ def _state(run: RunSpec, name: str, parameters: int, vectors: int) -> Forecast:
         memory_bytes=int((vectors + moments) * vector),
         device_bytes=int((_DEVICE_VECTORS + moments) * vector),
         host_bytes=(vectors - _DEVICE_VECTORS) * vector,
+    )
+
+
+def trunk_activations(model: Transformer) -> Activations:
+    """For a Hugging Face model. Recomputing a layer would call its hosts again, so all count as one."""
+    sizes = Activations.of(model, whole(model))
+    return replace(
+        sizes, layers=0, layer_bytes=(model.layers + 1) * _LAYER_ROWS * sizes.input_bytes
     )
 
 

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from torch import nn
 
+from murmura.moe.forecast import trunk_activations
 from murmura.moe.huggingface.layer import RemoteLayer
 from murmura.moe.huggingface.model import build_trunk
 from murmura.moe.huggingface.overlap import Overlap
@@ -55,7 +56,9 @@ class _TrunkTask(TextTask):
 
     def build(self, seed: int) -> nn.Module:
         model = self._run.model.require(HuggingFaceSpec)
-        return build_trunk(model, seed, functools.partial(RemoteLayer, self._client))
+        trunk = build_trunk(model, seed, functools.partial(RemoteLayer, self._client))
+        trunk.activations = trunk_activations(model)
+        return trunk
 
     def write(self, module: nn.Module) -> Sample | None:
         return None

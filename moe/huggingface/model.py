@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,7 +22,6 @@ from murmura.swarm.huggingface.mixture import Balance
 from murmura.swarm.huggingface.weights import fill, reading
 from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.folder import has_weights, weight_files
-from murmura.swarm.models.footprint import Activations, whole
 from murmura.swarm.models.initial import fill_uniform
 from murmura.swarm.state.tensor_file import TensorReader
 
@@ -125,9 +124,6 @@ def build_trunk(model: HuggingFaceSpec, seed: int, experts: Callable[[int], nn.M
         fill(network, _Initial(network, seed), None)
     trunk = CausalLm(network).train()
     trunk.balance = Balance.of(model)
-    sizes = Activations.of(model, whole(model))
-    # Recomputing a layer would call its hosts again, so all count as one block that is kept.
-    trunk.activations = replace(sizes, layers=0, layer_bytes=(sizes.layers + 1) * sizes.layer_bytes)
     return trunk
 
 
