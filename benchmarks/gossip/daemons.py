@@ -23,8 +23,6 @@ from murmura.swarm.learner.task import open_task
 
 SEEDS: Final = 20
 DEVIATIONS: Final = 3.0
-_BATCH_EVERY_S: Final = 0.4
-"""Slower than the demo: on saturated cores, pushes arrive late, which the simulation does not model."""
 
 
 def figures(workers: int) -> dict[str, Any]:
@@ -32,7 +30,7 @@ def figures(workers: int) -> dict[str, Any]:
     # A short path: a unix socket's has at most 107 bytes.
     with tempfile.TemporaryDirectory(prefix="murmura-") as name:
         folder = Path(name)
-        plan = make_plan(folder / "run.toml", steps=STEPS, batch_every_s=_BATCH_EVERY_S)
+        plan = make_plan(folder / "run.toml", steps=STEPS)
         screen = open_screen(began_s=time.monotonic())
         try:
             outcome = train(plan, folder, screen)

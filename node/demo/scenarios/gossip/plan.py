@@ -13,13 +13,12 @@ BATCH_EVERY_S: Final = 0.1
 """A batch takes only 1 ms. At this pace, eight nodes on two cores can push after every batch."""
 
 
-def make_plan(run_file: Path, *, steps: int, batch_every_s: float = BATCH_EVERY_S) -> Plan:
+def make_plan(run_file: Path, *, steps: int) -> Plan:
     """Write the run file. Events are scheduled by mean batch count."""
-    text = run_text(steps, batch_every_s)
-    return write_plan(run_file, text, kill_at=steps * 9 // 20, join_at=steps // 2)
+    return write_plan(run_file, run_text(steps), kill_at=steps * 9 // 20, join_at=steps // 2)
 
 
-def run_text(steps: int, batch_every_s: float = BATCH_EVERY_S) -> str:
+def run_text(steps: int) -> str:
     """Return the run file."""
     return f"""\
 name = "digits"
@@ -48,6 +47,6 @@ lr = 0.02
 lr_min = 0.0002
 
 [gossip]
-batch_every_s = {batch_every_s}
+batch_every_s = {BATCH_EVERY_S}
 neighbours_to_start = {PEERS - 2}
 """
