@@ -49,6 +49,8 @@ class Exchange:
     versions: Sequence[int] = ()
     error: Exception | None = None
     """A failure of this node's own experts that waiting would not end. A peer is not believed."""
+    refusal: str = ""
+    """What a peer answered in place of a result, escaped."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -159,6 +161,7 @@ class LayerCalls:
         why: Absent = "wrong" if isinstance(error, RemoteProtocolError) else "gone"
         if isinstance(error, CallError):
             why = "elsewhere" if error.code in ELSEWHERE else "busy"
+            exchange.refusal = str(error)
         log.debug("layer call failed: peer=%s why=%s reason=%s", exchange.host, why, error)
         uids = self._uids(exchange)
         for uid in uids:

@@ -50,6 +50,8 @@ class LayerClient:
         self.stats = [LayerStats() for _ in calls.local.uids]
         self.is_leaving = False
         """Set it to abandon a pass that has to wait."""
+        self.waiting_for = ""
+        """Names a host whose refusal holds up a pass. Any thread may read it."""
 
     def forward(self, layer: int, rows: Rows) -> tuple[Tensor, dict[int, int]]:
         """Return the weighted sum of the outputs (R, C), and the `versions` for `backward`."""
@@ -96,6 +98,9 @@ class LayerClient:
                     pending -= set(exchange.call.experts)
                     work.versions.update(zip(exchange.call.experts, exchange.versions, strict=True))
                     yield index, exchange.result
+            refusal = next((each.refusal for _, each in shares if each.refusal), "")
+            if refusal or not pending:
+                self.waiting_for = refusal and f"experts of layer {work.layer}: {refusal}"
             if not pending:
                 return
             self._pause()

@@ -32,6 +32,10 @@ class LayerTrainer:
         self._spare_bytes = spare_bytes
         self.layers: Sequence[LayerStats] = client.stats
 
+    @property
+    def waiting_for(self) -> str:
+        return self._client.waiting_for
+
     def build_learner(self, text: RunText | None, *, salt: bytes, device: str) -> Learner:
         run = self._run
         task = _TrunkTask(run, text, self._client)

@@ -429,6 +429,8 @@ class MoeMode:
                 return _COMPLETE
             if self._model.has_tokenizer and self._unhosted:
                 return self._missing_experts()
+            if self._trainer is not None and self._trainer.waiting_for:
+                return self._trainer.waiting_for
             return "another trainer's trunk" if gossip.core.starting else gossip.waiting_for
         if not self._context.options.train or self._peer is None:
             return None

@@ -90,6 +90,7 @@ class ByteTrainer:
         self._network = network
         self.layers: Sequence[LayerStats] = ()
         self.steps_failed = 0
+        self.waiting_for = ""
 
     def build_learner(self, text: RunText | None, *, salt: bytes, device: str) -> Learner:
         run = self._run

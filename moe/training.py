@@ -50,6 +50,10 @@ class Trainer(Protocol):
     steps_failed: int
     """Times that a step found too few experts; each was tried again."""
 
+    @property
+    def waiting_for(self) -> str:
+        """Why a step cannot continue, if a host has said so."""
+
     def build_learner(self, text: RunText | None, *, salt: bytes, device: str) -> Learner:
         """On the trunk's thread. Raises DataError."""
         ...

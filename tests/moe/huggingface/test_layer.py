@@ -20,7 +20,7 @@ from murmura.protocols.moe.layer_calls import (
 )
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.swarm.averaging.codecs import CODECS
-from murmura.swarm.calls import Answer
+from murmura.swarm.calls import Answer, Refusal
 from murmura.swarm.hosting.errors import StepInterruptedError
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
@@ -109,6 +109,24 @@ def test_a_pass_blames_a_wrong_answer_and_waits_for_the_next_host(run):
         answered, x = team.checker.answered.call_args.args
         assert answered.uid == team.expert(3).uid
         assert error_of(answered.y, team.expert(3).hosted.module(x)) < 0.03
+
+    play(run, script)
+
+
+def test_a_waiting_pass_names_the_host_that_refuses_it(run):
+    async def script(team):
+        shown = []
+
+        async def answer(incoming):
+            if not team.client.waiting_for:
+                raise Refusal("busy", "out of memory")
+            shown.append(team.client.waiting_for)
+            return await team.hosts[2].answer(incoming)
+
+        await team.answer_with(2, answer)
+        await in_thread(team.client.forward, 0, team.rows(1, 3))
+        assert f"{team.nodes[2].me.short} answered busy: 'out of memory'" in shown[0]
+        assert not team.client.waiting_for
 
     play(run, script)
 
