@@ -163,6 +163,8 @@ class Gossip:
         """The newest snapshot's number. It is never reset, so it is also unique for the shell."""
         self._has_snapshot = False
         """Whether the current epoch has a snapshot."""
+        self._is_snapshot_restored = False
+        """It is of the model from before a restart, which may be stale: offered, but not pushed."""
         self._trained = trained
         self._averages = averages
         self._since_snapshot = int(self.finished)  # a resumed final model is offered, too
@@ -216,6 +218,11 @@ class Gossip:
     @property
     def _batch_at_s(self) -> float:
         return max(self._train_at_s, self.team.work.not_before_s if self.team else -math.inf)
+
+    @property
+    def _resumes_in_team(self) -> bool:
+        is_under_way = self._has_model and self._trained > 0 and not self.finished
+        return self.team is not None and is_under_way and not self.divergence.diverged
 
     @property
     def _takes_part(self) -> bool:
@@ -275,6 +282,10 @@ class Gossip:
 
     def start(self, now_s: float) -> Sequence[GossipEffect]:
         """Start training if we create the run or have a model. Otherwise look for a model first."""
+        if self._resumes_in_team:  # others may need our model long before our next push
+            self._is_snapshot_restored = True
+            self._awaited = SnapshotTaken
+            return [TakeSnapshot(self._sequence + 1)]
         if self._has_model:
             return self._next_job(now_s)
         self._joiner = self._new_joiner(now_s, insist=False)
@@ -346,6 +357,7 @@ class Gossip:
             insist=insist,
             parameters=sum(self._layout.part_elements),
             trained_min=max(trained_min, self._trained_min),
+            lag_max=self.team.lag_max if self.team else math.inf,
         )
 
     def _start_on(
@@ -410,6 +422,7 @@ class Gossip:
                 finite = True
             case SnapshotTaken(now_s, sequence, finite):
                 if finite:
+                    self._is_snapshot_restored &= not self._sequence
                     self._sequence = sequence
                     self._has_snapshot = True
                     self._rollbacks = 0
@@ -599,7 +612,8 @@ class Gossip:
 
     @property
     def _may_push(self) -> bool:
-        return self._has_snapshot and self._leave_by_s is None and self._joiner is None
+        has_news = self._has_snapshot and not self._is_snapshot_restored
+        return has_news and self._leave_by_s is None and self._joiner is None
 
     def _rewired(self, now_s: float) -> list[GossipEffect]:
         """Handle a neighbour change: drop former ones' models, push to new ones, continue joining."""

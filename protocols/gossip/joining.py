@@ -54,6 +54,7 @@ class Joiner:
       averages_wanted: adopt a neighbour's model once it has been averaged this many times.
       insist: require a trained model, because our own repeatedly became non-finite.
       trained_min: only a model with this many batches will do.
+      lag_max: avoid a model that is further behind the batch count that we are going to assume.
     """
 
     def __init__(
@@ -66,7 +67,9 @@ class Joiner:
         insist: bool = False,
         parameters: int = 0,
         trained_min: int = 0,
+        lag_max: float = math.inf,
     ) -> None:
+        self._lag_max = lag_max
         self._trained_min = trained_min
         self._wait_s = offer_wait_s(parameters)
         self._layout = layout
@@ -169,7 +172,8 @@ class Joiner:
             and (offer.averages >= self._averages_wanted or offer.trained > trained_alone)
         )
         if good:
-            self._fetching = self._rng.choice(good)
+            current = [p for p in good if self._offers[p].trained >= self.trained - self._lag_max]
+            self._fetching = self._rng.choice(current or good)
             self.wake_at_s = math.inf  # the shell's deadline bounds it
             return [FetchModel(self._fetching, self._offers[self._fetching])]
         if self._offers:  # they respond, but are as untrained as we are

@@ -66,6 +66,8 @@ class Team:
         self._neighbourhood = neighbourhood
         self._epoch = epoch
         self._steps = steps
+        self.lag_max = min(LEAD_MIN, steps // 10)
+        """A model that is more steps behind is stale."""
         self.roster = Roster(own, seed=seed)
         self.divided = (
             DividedWork(self.roster, spec.recipe, steps=steps, batch=batch) if spec.recipe else None
@@ -188,7 +190,7 @@ class Team:
             return False
         has_witnesses = len(self.roster.live) > 1
         is_returning = self._is_resumed and now_s < self._started_s + _RETURNING_S
-        is_far = position // self.work.per_step > self.step + min(LEAD_MIN, self._steps // 10)
+        is_far = position // self.work.per_step > self.step + self.lag_max
         if is_far and now_s >= self._rejoin_at_s:
             return has_witnesses or is_returning
         if has_witnesses and not (is_far and position == self.work.total):

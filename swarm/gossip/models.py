@@ -73,8 +73,8 @@ class Models:
         self._readers: dict[int, int] = {}
         self._base = spool.clone(learner.flat, None)
         """Our model as last pushed, plus later averaging. Initially the initial model."""
-        self._good: Tensor | None = None
-        """The newest snapshot, which a rollback restores."""
+        self._good: Tensor | None = spool.clone(self._base, None) if learner.trained else None
+        """What a rollback restores: the newest snapshot, or before that the resumed model."""
 
     # --- on the compute thread ---
 

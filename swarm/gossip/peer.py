@@ -108,7 +108,7 @@ class GossipHooks(Hooks):
     averaged: Callable[[Averaging], None]
     rolled_back: Callable[[], None]
     stepped: Callable[[], Awaitable[None]]
-    """Called after each batch. May wait only for the compute thread."""
+    """Called after each batch, and while one lacks data. May wait only for the compute thread."""
     own_part: Callable[[], Part] | None = None
     """Returns the model to checkpoint before a stale model dilutes it. None disables this."""
 
@@ -294,7 +294,8 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
     # --- work on the model ---
 
     async def _train(self, assignment: Assignment | None) -> None:
-        if assignment and not await self._steps.prepare(assignment, self._is_under_way):
+        save = self._hooks.stepped
+        if assignment and not await self._steps.prepare(assignment, self._is_under_way, save):
             self._driver.feed(Trained(trio.current_time(), finite=True, loss=None))
             return
         step = functools.partial(self._steps.train, assignment)

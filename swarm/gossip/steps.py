@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Final
 
@@ -36,13 +36,19 @@ class Steps:
         self._models = models
         self._retain = retain
 
-    async def prepare(self, assignment: Assignment, is_wanted: Callable[[], bool]) -> bool:
+    async def prepare(
+        self,
+        assignment: Assignment,
+        is_wanted: Callable[[], bool],
+        save: Callable[[], Awaitable[None]],
+    ) -> bool:
         """Wait for a step's samples while they are wanted, and return whether they have come."""
         self._source.expect(assignment.upcoming, end=self._training.steps * self._training.batch)
         while is_wanted():
             with trio.move_on_after(_DATA_WAIT_S):
                 await self._source.ready(assignment.positions)
                 return True
+            await save()  # no step may follow that would offer a checkpoint
         self._source.expect((), end=0)
         return False
 

@@ -20,6 +20,7 @@ _TEAM: Final = "only with `one_model`, which team/test_team.py simulates"
 _MANY: Final = "needs thousands of peers"
 _SHELL: Final = "the shell would answer what was not asked; the simulated one does not"
 _TEAM_BRANCHES: Final = (
+    "start: if self._resumes_in_team: yes",
     "handle: if self.team is None: no",
     "_handle: case FinalFetched() | FinalFailed(): yes",
     "_started: if self.team: yes",
@@ -44,7 +45,7 @@ _TEAM_BRANCHES: Final = (
 )
 _EXCUSED: Final = {
     **{f"gossip.Gossip.{name}": _TEAM for name in _TEAM_BRANCHES},
-    "gossip.Gossip._count_batch: if not self.divergence.halted: no": "simulated divergence is too rare to halt a peer",
+    "gossip.Gossip._count_batch: if not self.divergence.halted: no": "simulated divergence is too rare to halt a peer; team/test_team.py forces it",
     "gossip.Gossip._job_done: if type(event) is not self._awaited: yes": _SHELL,
     "pushes.Pushes.answered: if peer is None: yes": _SHELL,
     "pushes.Pushes.failed: if peer is None: yes": _SHELL,

@@ -272,3 +272,13 @@ def test_what_asks_for_nothing_is_blamed(tmp_path: Path) -> None:
         await scene.caller.cast(scene.own, GOSSIP_SERVICE, encode_message(Leaving()))
 
     play(tmp_path, script)
+
+
+def test_a_rollback_before_the_first_snapshot_keeps_a_resumed_model() -> None:
+    learner = Learner(RUN, TASK, TASK.batches(0, salt=b""), seed=1)
+    learner.train_batch()
+    resumed = learner.flat.detach().clone()
+    models = Models(learner, RUN.settings(GossipSpec))
+    learner.train_batch()
+    models.roll_back()
+    assert torch.equal(learner.flat, resumed)

@@ -82,6 +82,56 @@ def test_any_member_may_die_during_the_ending(victim):
     assert len(world.results) == 1
 
 
+def with_a_stale_member(members, seed=0):
+    """Return a world that is offline. Its last member left 100 steps before the others."""
+    world = begun(*[1] * members, seed=seed, spec=replace(DIVIDED, batches=16))
+    reach(world, 40)
+    world.members[-1].crash()
+    reach(world, 140)
+    for member in world.members[:-1]:
+        member.crash()
+    return world
+
+
+@pytest.mark.parametrize("members", [2, 3])
+def test_a_stale_member_gets_the_model_of_members_that_have_just_restarted(members):
+    world = with_a_stale_member(members)
+    founder = world.members[0].peer_id
+    stale = world.members[-1]
+    known_s = stale.model[0].trained_s.get(founder, 0.0)
+    for member in world.members:
+        member.restart(keeps_state=True)
+    world.until(lambda: stale.core.status.trained >= 135, seconds=10)
+    assert stale.model[0].trained_s.get(founder, 0.0) > known_s + 20
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_joining_member_does_not_take_a_stale_model_for_a_current_one(seed):
+    world = with_a_stale_member(3, seed)
+    stale = world.members[-1]
+    world.network.cut((member.peer_id, stale.peer_id) for member in world.members)
+    for member in world.members:
+        member.restart(keeps_state=True)
+    world.until(lambda: all(member.core.offer for member in world.members))
+    known_s = stale.model[0].trained_s.get(world.members[0].peer_id, 0.0)
+    world.add_peer()
+    new = world.honest[-1]
+    world.until(lambda: not new.core.starting)
+    assert new.model[0].trained_s.get(world.members[0].peer_id, 0.0) > known_s + 20
+
+
+@pytest.mark.parametrize("spec", [DIVIDED, OWN_DATA])
+def test_a_team_that_diverges_halts_without_a_final_model(spec):
+    world = begun(1, 1, 1, spec=replace(spec, batches=1))
+    reach(world, 20)
+    world.divergence = 1.0
+    halted_s = world.until(lambda: all(m.core.divergence.halted for m in world.members))
+    samples = world.read.total()
+    world.clock.run_until(halted_s + STEPS)
+    assert world.read.total() == samples
+    assert not world.results
+
+
 LIES = {
     "done": lambda report: replace(report, position=TOTAL, samples=report.sequence * TOTAL),
     "idle": lambda report: replace(report, position=0, samples=0, root=b""),
