@@ -1,7 +1,7 @@
 """Play seeded weeks of volunteers who come and go, and check that no work is lost or stalls.
 
-The product's collective and routed modes, shards, checkpoints and amendment store run in one process
-per week, with simulated machines, disks, links and DHT.
+The product's collective, routed and gossip modes, shards, checkpoints and amendment store run in one
+process per week, with simulated machines, disks, links and DHT.
 Prints JSON on stdout, and exits with 1 if an invariant is broken.
 """
 
@@ -22,7 +22,7 @@ from pathlib import Path
 import trio
 
 from benchmarks.week.observer import FAILURES, Findings
-from benchmarks.week.seeds import play
+from benchmarks.week.seeds import play, with_teams
 from murmura.node.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
 
@@ -30,7 +30,7 @@ from murmura.swarm.system.calls import usable_cores
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.week", description=__doc__)
     parser.add_argument("--json", action="store_true", help="print only JSON, without progress")
-    parser.add_argument("--seeds", type=int, default=200)
+    parser.add_argument("--seeds", type=int, default=200, help="and a gossip team per 11")
     parser.add_argument("--first", type=int, default=1000, help="the first seed")
     parser.add_argument("--replay", type=int, metavar="SEED", help="show one week and its logs")
     parser.add_argument("--jobs", type=int, default=usable_cores())
@@ -39,12 +39,13 @@ def main() -> int:
         return _replay(options.replay)
     started_s = time.monotonic()
     seeds = range(options.first, options.first + options.seeds)
+    played = with_teams(seeds)
     failures = Counter[str]()
     counts = Counter[str]()
     failed = {}
     with tempfile.TemporaryDirectory() as files, ProcessPoolExecutor(options.jobs) as pool:
-        weeks = pool.map(functools.partial(_play_quietly, Path(files)), seeds)
-        for seed, findings in zip(seeds, weeks, strict=True):
+        weeks = pool.map(functools.partial(_play_quietly, Path(files)), played)
+        for seed, findings in zip(played, weeks, strict=True):
             failures.update(kind for kind, _ in findings.failures)
             counts += findings.counts
             if findings.failures:
@@ -53,6 +54,7 @@ def main() -> int:
                 print(f"seed {seed}:", *failed.get(seed, ["ok"]), file=sys.stderr)
     result = {
         "seeds": len(seeds),
+        "team_seeds": len(played) - len(seeds),
         **{kind: failures[kind] for kind in FAILURES},
         "events": dict(sorted(counts.items())),
         "failed_seeds": failed,

@@ -29,12 +29,12 @@ _extracted: Final[dict[bytes, tuple[bytes, Any]]] = {}
 
 
 @functools.cache
-def sharded_run(folder: Path, *, context: int, tokens: int) -> tuple[RunSpec, Path]:
+def sharded_run(folder: Path, *, context: int, tokens: int, **choices: Any) -> tuple[RunSpec, Path]:
     """Write a corpus of about this many tokens. Return a run of one shard at a time, and its path."""
     from tests.swarm.huggingface.folders import make_folder  # loads transformers
 
     corpus = folder / "corpus"
-    corpus.mkdir()
+    corpus.mkdir(parents=True)
     documents = tokens // (len(SHARDS) * _DOCUMENT_WORDS * (_WORD_BYTES + 1))
     for number, name in enumerate(SHARDS):
         (corpus / name).write_text("".join(_lines(number, documents)))
@@ -43,7 +43,9 @@ def sharded_run(folder: Path, *, context: int, tokens: int) -> tuple[RunSpec, Pa
         redirect_stderr(io.StringIO()),
         mock.patch.dict("os.environ", MURMURA_STATE_DIR=str(folder / "state")),
     ):
-        text = run_file_for(str(corpus), model=str(model), shards=True, context=context, batch=8)
+        text = run_file_for(
+            str(corpus), model=str(model), shards=True, context=context, batch=8, **choices
+        )
     run = run_from_plain(tomllib.loads(text))
     assert isinstance(run.data, ShardsSpec)
     return replace(run, data=replace(run.data, mix=1)), corpus

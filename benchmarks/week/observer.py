@@ -15,8 +15,6 @@ import trio
 
 from benchmarks.week.stalls import Stalls, fault_of
 from benchmarks.week.volunteer import CONFIG, Volunteer
-from murmura.protocols.collective.recipe import ROUNDS_MIN
-from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.health import GRACE_S
 from murmura.swarm.collective.replica.history import History
 
@@ -110,7 +108,7 @@ class Observer:
         seen = self._seen.setdefault(volunteer, _Seen())
         seen.versions.clear()
         seen.saved = min(seen.saved, new.version)
-        if rounds > 1 and steps > _round_steps(volunteer):
+        if rounds > 1 and steps > volunteer.round_steps:
             seen.gave_way_s = now_s
             self._unreported.append((now_s, volunteer, volunteer.lives, version, steps))
 
@@ -120,7 +118,7 @@ class Observer:
         rewinds = _rewinds(volunteer)
         if seen.lifecycle != volunteer.lives:
             saved = min(seen.saved, volunteer.run.training.steps)
-            if rewinds == seen.rewinds and version < saved - _round_steps(volunteer):
+            if rewinds == seen.rewinds and version < saved - volunteer.round_steps:
                 self.fail("silent_losses", f"{volunteer} had step {saved} and resumed at {version}")
             seen.lifecycle = volunteer.lives
             seen.rewinds = rewinds
@@ -164,7 +162,7 @@ class Observer:
     ) -> None:
         """All are as far as the furthest was, apart from the exceptions of docs/security.md."""
         self.note("groups_checked")
-        least = step - _round_steps(furthest)
+        least = step - furthest.round_steps
         if furthest.version < least and self._seen[furthest].gave_way_s >= since_s:
             self.note("refused_by_the_loss_test", str(furthest))
             if furthest.world.setting.corpus:
@@ -252,13 +250,6 @@ def _sides(volunteers: Sequence[Volunteer]) -> list[list[Volunteer]]:
             sides.append(side := [])
         side.append(volunteer)
     return [side for side in sides if len({volunteer.active.rank for volunteer in side}) == 1]
-
-
-def _round_steps(volunteer: Volunteer) -> int:
-    """Return the length of a round, at most."""
-    spec = volunteer.run.settings(CollectiveSpec)
-    steps = volunteer.run.training.steps
-    return math.ceil(steps / ROUNDS_MIN) if spec.recipe else spec.local_steps
 
 
 def _rewinds(volunteer: Volunteer) -> int:

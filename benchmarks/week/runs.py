@@ -7,7 +7,7 @@ import itertools
 import random
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from benchmarks.scaling.runs import new_file, parsed
 from benchmarks.week.corpus import sharded_run
@@ -20,6 +20,7 @@ MEMBERS_MAX: Final = 5
 STEPS: Final = 112
 KINDS: Final = ("shared", "own data", "standby", "reserve", "own data", "lion", "fragments")
 SHARDED_KINDS: Final = ("sharded", "sharded standby", "sharded reserve")
+TEAM_KINDS: Final = ("shared", "own data", "sharded")
 _CONTEXT: Final = 16
 _SIZE: Final = {"layers": 1, "width": 16, "heads": 2}
 
@@ -50,16 +51,27 @@ def setting_of(kind: str, seed: int, folder: Path) -> Setting:
     return replace(setting, run=replace(setting.run, seed=seed, table=table))
 
 
+def team_setting_of(kind: str, seed: int, folder: Path) -> Setting:
+    """Like `setting_of`, for a gossip team."""
+    if kind == "sharded":
+        setting = replace(_sharded(folder / "team", mode="gossip"), shares_shards=seed % 2 == 1)
+    else:
+        setting = _base(folder, has_own_data=kind == "own data", mode="gossip")
+    return replace(setting, run=replace(setting.run, seed=seed))
+
+
 @functools.cache
-def _base(folder: Path, *, has_own_data: bool) -> Setting:
+def _base(folder: Path, *, has_own_data: bool, **choices: Any) -> Setting:
     texts = [_write_text(folder, member if has_own_data else 0) for member in range(MEMBERS_MAX)]
-    own = {"own_data": True, "members": 2} if has_own_data else {}
-    run = parsed(new_file(texts[0], _SIZE, context=_CONTEXT, tokens=STEPS * 8 * _CONTEXT, **own))
+    choices |= {"own_data": True, "members": 2} if has_own_data else {}
+    run = parsed(
+        new_file(texts[0], _SIZE, context=_CONTEXT, tokens=STEPS * 8 * _CONTEXT, **choices)
+    )
     return Setting(_for_a_week(run), tuple(map(str, texts)))
 
 
-def _sharded(folder: Path) -> Setting:
-    run, corpus = sharded_run(folder, context=_CONTEXT, tokens=STEPS * 10 * _CONTEXT)
+def _sharded(folder: Path, **choices: Any) -> Setting:
+    run, corpus = sharded_run(folder, context=_CONTEXT, tokens=STEPS * 10 * _CONTEXT, **choices)
     return Setting(_for_a_week(run), ("",) * MEMBERS_MAX, corpus)
 
 

@@ -31,7 +31,8 @@ from murmura.node.run.membership import Membership
 from murmura.node.training.phase_start import begins_phase
 from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.collective.adaptive.planning import AdaptivePlanning
-from murmura.protocols.collective.recipe import Cost
+from murmura.protocols.collective.recipe import ROUNDS_MIN, Cost
+from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.health import Facts, Health
 from murmura.protocols.records import Statement
 from murmura.protocols.replies import Hello
@@ -119,6 +120,12 @@ class Volunteer:
         return min(max(replica.version, self.run.first_step), self.run.training.steps)
 
     @property
+    def round_steps(self) -> int:
+        """The length of a round, at most."""
+        spec = self.run.settings(CollectiveSpec)
+        return math.ceil(self.run.training.steps / ROUNDS_MIN) if spec.recipe else spec.local_steps
+
+    @property
     def has_full_disk(self) -> bool:
         return self.world.disks.is_full(self.store.folder)
 
@@ -159,8 +166,18 @@ class Volunteer:
                 self._machine, self._membership, self.checkpoints.room, world.network, place=place
             )
         context = self._new_context()
-        self.mode = _Mode(context, self)
+        self.mode = self._new_mode(context)
         world.nursery.start_soon(self._live, context)
+
+    def _new_mode(self, context: RunContext) -> CollectiveMode:
+        return _Mode(context, self)
+
+    def new_learner(self, task: Task, batches: Batches, seed: int) -> Learner:
+        """Return a learner that charges its steps to the virtual clock."""
+        learner = _Learner(self.run, task, batches, seed=seed, quota=task.quota)
+        learner.thread = self._compute
+        learner.cost = self.cost
+        return learner
 
     def _new_machine(self) -> Any:
         """Return the parts of a daemon's `Machine` that the services of a week use."""
@@ -272,10 +289,7 @@ class _Mode(CollectiveMode):
         self._volunteer = volunteer
 
     def _build_learner(self, task: Task, batches: Batches, *_: Any) -> Learner:
-        learner = _Learner(self._run, task, batches, seed=self._seed, quota=task.quota)
-        learner.thread = self._volunteer._compute
-        learner.cost = self._volunteer.cost
-        return learner
+        return self._volunteer.new_learner(task, batches, self._seed)
 
     async def _open_model(self, learner: Learner, resources: Resources) -> Replica:
         replica = await super()._open_model(learner, resources)
@@ -312,6 +326,7 @@ class SimulatedThread(VirtualThread):
     device = "cpu"
     spare_bytes = None
     speedups = NO_SPEEDUPS
+    run = VirtualThread.run_own
 
     def __init__(self) -> None:
         super().__init__()

@@ -32,7 +32,7 @@ from tests.fakes.host import MemoryNetwork
 
 T = TypeVar("T")
 _EVENTS: Final = 9
-_MISHAPS: Final = 2
+MISHAPS: Final = 2
 _END_S: Final = 6000.0
 """After the last fault. The slowest machine alone needs half of this for the whole run."""
 _DELAY_S: Final = 0.03
@@ -40,7 +40,7 @@ _FAR_DELAY_S: Final = 1.0
 """Averaging over such a link costs more than it saves, so the planner uses standby."""
 
 
-def play_collective(kind: str, seed: int, files: Path, *, mishaps: int = _MISHAPS) -> Findings:
+def play_collective(kind: str, seed: int, files: Path, *, mishaps: int = MISHAPS) -> Findings:
     torch.set_num_threads(1)
     setting = setting_of(kind, seed, files)
     return in_world(setting, lambda world: Week(world, kind, random.Random(seed)).play(mishaps))
@@ -61,12 +61,21 @@ def in_world(setting: Setting, script: Callable[[World], Awaitable[T]]) -> T:
 
 
 class Week:
-    def __init__(self, world: World, kind: str, rng: random.Random) -> None:
+    def __init__(
+        self,
+        world: World,
+        kind: str,
+        rng: random.Random,
+        *,
+        volunteer: type[Volunteer] = Volunteer,
+        observer: type[Observer] = Observer,
+    ) -> None:
         self._world = world
         self._kind = kind
         self._rng = rng
         self._volunteers: list[Volunteer] = []
-        self._observer = Observer(self._volunteers)
+        self._new_volunteer = volunteer
+        self._observer = observer(self._volunteers)
         self._acting = trio.Lock()
 
     async def play(self, mishaps: int) -> Findings:
@@ -143,7 +152,7 @@ class Week:
         if number >= MEMBERS_MAX or (number and not hosts):
             return
         cost = Cost(rng.choice((0.6, 0.9, 1.3, 2.0)))
-        volunteer = Volunteer(self._world, number, cost, adopted=self._observer.adopted)
+        volunteer = self._new_volunteer(self._world, number, cost, adopted=self._observer.adopted)
         for other, host in itertools.product(self._volunteers, hosts):
             link = self._world.network.link(volunteer.me, other.me)
             link.cut = self._world.network.link(host.me, other.me).cut
