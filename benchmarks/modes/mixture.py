@@ -58,7 +58,8 @@ def _validation_loss(run_file: Path, export: Path) -> float:
     """Score the export on the rows that the nodes validate on."""
     run = read_run_file(run_file)
     batches = list(TextTask(run, open_text(run)).validation_batches())
-    return rows_loss(export, torch.cat([b.x for b in batches]), torch.cat([b.y for b in batches]))
+    rows = torch.cat([batch.x for batch in batches])
+    return rows_loss(export, rows[:, :-1], rows[:, 1:])
 
 
 def _in_one_process(task: Task) -> dict[str, Any]:

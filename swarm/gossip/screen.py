@@ -8,6 +8,7 @@ import statistics
 import weakref
 from collections import deque
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -16,6 +17,7 @@ from torch import Tensor
 from murmura.protocols.gossip.messages import UNTESTED, SelfTest
 from murmura.protocols.gossip.trust import GAINS, SAME_DATA, Finding, OwnLoss, Trust, probe_rows
 from murmura.protocols.ids import PeerID
+from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.sequences import IGNORED
 from murmura.swarm.gossip.arithmetic import distance
 from murmura.swarm.gossip.table import Table
@@ -98,7 +100,8 @@ class Screen:
                 self._updates[part] = max(length, _UPDATE_DECAY * self._updates[part])
         is_due = not self.self_test.learns or self._snapshots % _SELF_TEST_EVERY == 0
         if is_due and self._evaluator and not self._same_data:
-            self.self_test = SelfTest(learns=self._is_learning(self._evaluator, before, after))
+            with suppress(DataError):  # a member without data only passes on the final model
+                self.self_test = SelfTest(learns=self._is_learning(self._evaluator, before, after))
         self._snapshots += 1
 
     def _is_learning(self, evaluator: Evaluator, before: Tensor, after: Tensor) -> bool:

@@ -125,7 +125,7 @@ from murmura.protocols.run.traits import Feature, modes_with
 @click.option(
     "--mode",
     type=click.Choice(sorted(modes_with(Feature.NEW, Feature.SHARED_MODEL))),
-    help="How the nodes work together; see `murmura help modes`. [default: collective, or pipeline with --stages]",
+    help="How the nodes work together; `murmura plan` compares the modes. [default: collective, or pipeline with --stages]",
 )
 @click.option(
     "--stages",
