@@ -265,8 +265,8 @@ class Gossip:
 
     @property
     def waits_for_peers(self) -> int:
-        """How many neighbours are missing before the first batch."""
-        missing = self._spec.neighbours_to_start - len(self.neighbourhood.current)
+        """How many peers are missing before the first batch."""
+        missing = self._spec.neighbours_to_start - self.neighbourhood.live
         return missing if self._waits and not self._may_begin() else 0
 
     @property
@@ -534,7 +534,7 @@ class Gossip:
         return self.team.weigh(average) if self.team else average
 
     def _may_begin(self) -> bool:
-        enough = len(self.neighbourhood.current) >= self._spec.neighbours_to_start
+        enough = self.neighbourhood.live >= self._spec.neighbours_to_start
         return bool(self._trained) or enough
 
     def _ready(self, part: int) -> bool:

@@ -69,6 +69,8 @@ class Neighbourhood:
         self._out: dict[PeerID, _Out] = {}
         self.current: dict[PeerID, Neighbour] = {}
         """The neighbours, in the order of their PeerIDs."""
+        self.live = 0
+        """The number of contacts that are not excluded."""
         self.version = 0
         """Rises with every change of `current` and of the contacts."""
 
@@ -147,6 +149,7 @@ class Neighbourhood:
 
     def _rewire(self, now_s: float) -> None:
         live = self._contacts - {peer for peer, out in self._out.items() if not out.on_trial}
+        self.live = len(live)
         named = self._topology.neighbours(self._own, live)
         if named == self.current.keys():
             return

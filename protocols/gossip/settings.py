@@ -111,7 +111,7 @@ class GossipSpec:
     batch_every_s: Annotated[float, Range(0.0, 3600.0)] = 0.0
     """Minimum interval between batches, which evens out fast and slow machines."""
     neighbours_to_start: Annotated[int, Range(0, 64)] = 0
-    """Neighbours required before training starts."""
+    """Other peers required before training starts."""
     recipe: Literal["", "pretraining", "fine-tuning"] = ""
     """Members divide the run's steps, batch and data, with rates that suit this kind of training.
     Without a recipe, each peer takes all steps.
