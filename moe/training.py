@@ -92,7 +92,6 @@ class TrunkTraining:
         self._final_trainers = 0
         """How many trainers there were at this node's last step, itself included."""
         self._loaded_step = 0
-        self._samples = 0
 
     async def run(self, setup: TrunkSetup) -> None:
         """Train once there are experts. Returns if `[start]` does not fit."""
@@ -205,7 +204,6 @@ class TrunkTraining:
 
     def _trained(self, trained: TrainedBatch, evaluation: Evaluation | None) -> None:
         self.local.trained(trained)
-        self._samples += self._run.training.batch if trained.samples is None else trained.samples
         if evaluation is not None:
             self._evaluated(evaluation)
 
@@ -268,7 +266,7 @@ class TrunkTraining:
     def averaging_detail(self) -> dict[str, Any]:
         return {
             "averages": self.averages,
-            "samples_trained": self._samples,
+            "samples_trained": self.local.recent.samples_trained,
             "suspects": self.models.screen.suspects() if self.models else [],
         }
 

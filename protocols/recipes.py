@@ -36,3 +36,7 @@ RECIPES: Final = {
         steps_needed=40, rounds_needed=4, peer_cost=0.06, local_steps_min=1, has_momentum=False
     ),
 }
+
+
+def recipe_name(*, pretrained: bool) -> str:
+    return "fine-tuning" if pretrained else "pretraining"

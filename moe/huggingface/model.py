@@ -18,7 +18,7 @@ from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.causal_lm import PREFIX, CausalLm, open_weights, skeleton
 from murmura.swarm.huggingface.drawn import deviation_of
-from murmura.swarm.huggingface.mixture import Balance
+from murmura.swarm.huggingface.mixture import Balance, has_dense_layers
 from murmura.swarm.huggingface.weights import fill, reading
 from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.folder import has_weights, weight_files
@@ -101,7 +101,7 @@ def _keys(path: str, name: str) -> list[str]:
 def _check_architecture(config: Any) -> None:
     if config.model_type != "qwen3_moe":
         problem = f"this model is of type {config.model_type!r}"
-    elif config.mlp_only_layers or config.decoder_sparse_step != 1 or not config.num_experts:
+    elif has_dense_layers(config):
         problem = "some layers of this model have none"
     elif config.hidden_act != "silu":
         problem = f"those of this model use {config.hidden_act!r} instead of SiLU"

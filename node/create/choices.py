@@ -11,6 +11,7 @@ from murmura.protocols.run.training import Goal
 from murmura.protocols.run.traits import Feature
 
 EXPERT_RANK: Final = 16
+USUAL_MEMBERS: Final = 3
 DEFAULT_TOKENIZER: Final = "HuggingFaceTB/SmolLM2-135M"
 
 

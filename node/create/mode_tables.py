@@ -7,14 +7,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from murmura.node.create.choices import Choices
+from murmura.node.create.choices import USUAL_MEMBERS, Choices
 from murmura.node.create.design import Design, Work
 from murmura.node.create.draft import Commented, Table
 from murmura.node.create.findings import Findings
 from murmura.node.create.remote_experts import moe_table
+from murmura.protocols.recipes import recipe_name
 
 _SMALL_MODEL: Final = 500_000
-_USUAL_MEMBERS: Final = 3
 _MOMENTUM: Final = 0.8
 """For a large group that trains from scratch. Measured only with three members."""
 _TUNING_RATE_MAX: Final = 1.5
@@ -44,12 +44,8 @@ def _collective(choices: Choices, found: Findings, design: Design) -> Table:
     return rounds | _averaging_keys(design.trained_parameters)
 
 
-def _recipe(*, pretrained: bool) -> str:
-    return "fine-tuning" if pretrained else "pretraining"
-
-
 def _adaptive_rounds(members: int, *, pretrained: bool) -> Table:
-    recipe = _recipe(pretrained=pretrained)
+    recipe = recipe_name(pretrained=pretrained)
     return {
         "peers_to_start": Commented(members or None, "training waits for them"),
         "recipe": Commented(
@@ -62,7 +58,7 @@ def _adaptive_rounds(members: int, *, pretrained: bool) -> Table:
 
 
 def _fixed_rounds(members: int, work: Work, *, pretrained: bool) -> Table:
-    expected = members or _USUAL_MEMBERS
+    expected = members or USUAL_MEMBERS
     local_steps = _local_steps(work)
     step_s = work.seconds / work.steps
     wait_s = min(600, max(20, round(4 * local_steps * step_s)))
@@ -119,7 +115,7 @@ def _divided_steps(work: Work, *, pretrained: bool) -> Table:
         batches = max(_PRETRAINING_STEPS_MIN, _local_steps(work))
     return {
         "recipe": Commented(
-            _recipe(pretrained=pretrained), "members divide the steps and the data"
+            recipe_name(pretrained=pretrained), "members divide the steps and the data"
         ),
         "batches": Commented(batches, "steps between exchanges"),
         "buffer_share": Commented(0.01, "each model is averaged as it arrives"),
@@ -132,7 +128,7 @@ def _own_steps(members: int, work: Work) -> Table:
     return {
         "batches": Commented(batches, "steps between exchanges"),
         "lead_max": Commented(2 * batches, "keeps members with little data from finishing early"),
-        "own_share": round(1 / max(2, members or _USUAL_MEMBERS), 2),
+        "own_share": round(1 / max(2, members or USUAL_MEMBERS), 2),
     }
 
 

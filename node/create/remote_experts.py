@@ -15,6 +15,7 @@ from murmura.node.errors import ConfigError
 from murmura.node.host.config import load
 from murmura.node.run.forecast import Machine, forecasts, least_need, usable_machine
 from murmura.protocols.moe.settings import expert_hidden
+from murmura.protocols.recipes import recipe_name
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.shown import counted
 
@@ -41,7 +42,7 @@ def moe_table(choices: Choices, found: Findings, design: Design) -> Table:
     else:
         tokens = design.work.batch * found.data.sequence_tokens / (choices.members or 1)
         experts = _model_experts(found.model, tokens)
-    recipe = "fine-tuning" if found.has_weights else "pretraining"
+    recipe = recipe_name(pretrained=found.has_weights)
     return {
         **experts,
         "nodes_to_start": _nodes_to_start(choices.members or 1),

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Final
-
-from murmura.node.create.choices import Choices
+from murmura.node.create.choices import USUAL_MEMBERS, Choices
 from murmura.node.create.findings import Findings
 from murmura.node.modes import info_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.models import footprint
-
-_USUAL_MEMBERS: Final = 3
 
 
 def sample_flops(run: RunSpec, found: Findings) -> float:
@@ -25,4 +21,4 @@ def sample_flops(run: RunSpec, found: Findings) -> float:
 
 def expected_members(run: RunSpec, choices: Choices) -> int:
     needed = max(choices.members, info_of(run.mode).nodes_to_start(run))
-    return needed if needed > 1 else _USUAL_MEMBERS
+    return needed if needed > 1 else USUAL_MEMBERS

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from murmura.node.modes import MODES
 from murmura.protocols.moe.settings import expert_hidden
+from murmura.protocols.recipes import recipe_name
 from murmura.protocols.run import HuggingFaceSpec, RunSpec, run_from_plain
 from murmura.protocols.schema import SchemaError, encode
 
@@ -84,7 +85,7 @@ def _recipe(run: RunSpec) -> str:
     if not run.data.is_ordered:
         return ""
     is_pretrained = run.model.lora or MODES[run.mode].weights_sha256(run)
-    return "fine-tuning" if is_pretrained else "pretraining"
+    return recipe_name(pretrained=bool(is_pretrained))
 
 
 def _moe_table(run: RunSpec, recipe: str) -> dict[str, Any] | None:

@@ -19,7 +19,6 @@ from murmura.swarm.data.chat.template import Template
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Message
 from murmura.swarm.hosting.errors import DeviceError
-from murmura.swarm.huggingface.language_model import template_renderer
 from murmura.swarm.inference.model import (
     Renderer,
     RequestError,
@@ -87,7 +86,7 @@ def _with_template(source: Source, trusted: bool) -> Source:
     template = Template(load_tokenizer(folder, adapters))
     if not (model.render and call_syntax(model.render)):
         if trusted:
-            render = template_renderer(folder, adapters)
+            render: Renderer = partial(template.write, prompt=True)
             if model.render:
                 render = partial(_template_for_tools, model.render, render)
             model = replace(model, render=render)

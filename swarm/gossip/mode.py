@@ -47,7 +47,6 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         self._spec = context.run.settings(GossipSpec)
         self._averaging: Averaging | None = None
         self._rollbacks = 0
-        self._samples = 0
         self._own = OwnModel.of(context, MODEL)
 
     @property
@@ -125,7 +124,6 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
 
     def _trained(self, trained: TrainedBatch, evaluation: Evaluation | None) -> None:
         self._local.trained(trained)
-        self._samples += self._run.training.batch if trained.samples is None else trained.samples
         if evaluation is not None:
             self._evaluated(evaluation)
         if self._step == self._run.training.steps:
@@ -170,7 +168,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             progress,
             resting=is_waiting or peer.waiting_for is not None,
             warnings=warnings,
-            samples_trained=self._samples,
+            samples_trained=self._local.recent.samples_trained,
         )
 
     def detail(self) -> dict[str, Any]:

@@ -36,6 +36,11 @@ def mixture_of(network: Any) -> MixtureSpec | None:
     return MixtureSpec(experts=len(weights[0]), active=active, parameters=parameters)
 
 
+def has_dense_layers(config: Any) -> bool:
+    """Tell whether some layers of a `qwen3_moe` model have no experts."""
+    return bool(config.mlp_only_layers or config.decoder_sparse_step != 1 or not config.num_experts)
+
+
 def configured_balance(config: Any) -> float:
     """Return the weight that a config gives the balance loss; 0 if the model has no such loss."""
     if not hasattr(config, "output_router_logits"):

@@ -76,7 +76,6 @@ class WholeModelPeer(Generic[EventT, EffectT]):
         self._codec = resources.codec
         self._run_batch = run_batch or resources.compute.run_own
         self._hooks = hooks
-        self._evaluate_every = context.run.training.evaluate_every
         self._driver: Driver[Any] = Driver(
             handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s
         )

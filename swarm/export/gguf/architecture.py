@@ -8,6 +8,7 @@ import torch
 from torch import Tensor
 
 from murmura.swarm.export.gguf.errors import unsupported
+from murmura.swarm.huggingface.mixture import has_dense_layers
 
 _NAMES: Final = {
     "llama": "llama",
@@ -124,5 +125,5 @@ class Architecture:
 def _check_mixture(config: Any) -> None:
     if not config.norm_topk_prob:
         raise unsupported("a mixture whose routing weights are not normalized")
-    if config.mlp_only_layers or config.decoder_sparse_step != 1 or not config.num_experts:
+    if has_dense_layers(config):
         raise unsupported("a mixture with dense layers")
