@@ -30,6 +30,7 @@ from murmura.swarm.model_files.offline import offline
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.models.footprint import Activations, Savings
+from murmura.swarm.models.initial import forked_rng
 
 if TYPE_CHECKING:
     from transformers import PreTrainedConfig
@@ -235,8 +236,7 @@ def bare(config: PreTrainedConfig, torch_seed: int = 0) -> nn.Module:
     from transformers import AutoModelForCausalLM, AutoModelForImageTextToText
 
     auto = AutoModelForImageTextToText if config.model_type in TYPES else AutoModelForCausalLM
-    with torch.random.fork_rng(devices=[]):
-        torch.manual_seed(torch_seed)
+    with forked_rng(torch_seed):
         try:
             network: Any = auto.from_config(config, dtype=torch.float32, trust_remote_code=False)
         except (ImportError, MemoryError):

@@ -9,7 +9,7 @@ import torch
 from torch import nn
 
 from murmura.swarm.hosting.progress import advance
-from murmura.swarm.models.initial import fill_uniform
+from murmura.swarm.models.initial import fill_uniform, forked_rng
 
 _USUAL_DEVIATION: Final = 0.02
 
@@ -42,7 +42,6 @@ def initialize(network: Any, torch_seed: int) -> bool:
             setattr(module, name, nn.Parameter(torch.full(meta.shape, math.nan)))
         network._init_weights(module)
 
-    with torch.random.fork_rng(devices=[]):
-        torch.manual_seed(torch_seed)
+    with forked_rng(torch_seed):
         network.apply(allocate)
     return not any(parameter.isnan().any() for parameter in network.parameters())

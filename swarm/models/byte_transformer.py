@@ -22,7 +22,7 @@ from torch import Tensor, nn
 from murmura.protocols.run import ByteTransformerSpec
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.cut import Cut, cut_of
-from murmura.swarm.models.initial import fill_uniform
+from murmura.swarm.models.initial import fill_uniform, forked_rng
 
 VOCABULARY: Final = 256
 _ROTARY_BASE: Final = 10_000.0
@@ -31,9 +31,7 @@ _TOKEN_BITS: Final = 8
 
 def build(spec: ByteTransformerSpec, cut: Cut, seed: int) -> ByteTransformerStage:
     """Build one stage with its initial weights, on the CPU."""
-    with torch.random.fork_rng(
-        devices=[]
-    ):  # torch's own initial values, drawn from the global generator, are not kept
+    with forked_rng():  # torch's own initial values, drawn from the global generator, are not kept
         module = ByteTransformerStage(spec, cut).to(getattr(torch, spec.dtype))
     for name, parameter in module.named_parameters():
         # All link ends are initialized identically, from the first stage's token embedding.

@@ -10,7 +10,7 @@ import torch
 from torch import nn
 
 from murmura.protocols.ids import PeerID
-from murmura.swarm.models.initial import fill_uniform
+from murmura.swarm.models.initial import fill_uniform, forked_rng
 
 
 def peer_seed(seed: int, peer: PeerID) -> int:
@@ -21,7 +21,7 @@ def peer_seed(seed: int, peer: PeerID) -> int:
 
 def build_quietly(make: Callable[[], nn.Module], dtype: str) -> nn.Module:
     """Build a module without advancing torch's global RNG. Its weights are initialized afterwards."""
-    with torch.random.fork_rng(devices=[]):
+    with forked_rng():
         return make().to(getattr(torch, dtype))
 
 

@@ -9,6 +9,9 @@ from __future__ import annotations
 
 import hashlib
 import math
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 import torch
@@ -16,6 +19,22 @@ from torch import Tensor
 
 _STEPS: Final = 1 << 23
 """Distinct values on each side of zero: what a float32 can hold exactly."""
+_RNG_STATE: Final = threading.Lock()
+"""torch can yield the GIL while it holds its generator's mutex, and waits for that mutex with the GIL."""
+
+
+@contextmanager
+def forked_rng(seed: int | None = None) -> Iterator[None]:
+    """Like `torch.random.fork_rng` for the CPU, which can deadlock if two threads call it."""
+    with _RNG_STATE:
+        state = torch.get_rng_state()
+        if seed is not None:
+            torch.manual_seed(seed)
+    try:
+        yield
+    finally:
+        with _RNG_STATE:
+            torch.set_rng_state(state)
 
 
 @torch.no_grad()
