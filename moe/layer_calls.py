@@ -9,7 +9,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-import torch
 import trio
 from torch import Tensor
 
@@ -28,6 +27,7 @@ from murmura.protocols.schema import encode
 from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import CALL_FAILURES, Answer, CallError, Refusal, WireTensor
 from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.hosting.memory import is_device_full
 from murmura.swarm.resources import Resources
 
 log = logging.getLogger(__name__)
@@ -90,8 +90,10 @@ class LayerCalls:
         except Refusal as refusal:
             if refusal.reply.code == "diverged":
                 exchange.error = NonFiniteError("an expert has diverged")
-        except torch.OutOfMemoryError as error:  # the waiting pass itself holds the memory
-            exchange.error = error
+        except RuntimeError as error:
+            if not is_device_full(error):
+                raise
+            exchange.error = error  # the waiting pass itself holds the memory
 
     async def _remote(self, exchange: Exchange) -> None:
         wires = await self.resources.codec.run_own(self.local.codec.encode_rows, exchange.rows)

@@ -37,6 +37,7 @@ from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.device import precision
 from murmura.swarm.hosting.errors import StepInterruptedError
 from murmura.swarm.hosting.finite import require_finite
+from murmura.swarm.hosting.memory import is_device_full
 from murmura.swarm.hosting.module import GRADIENT_MAX
 from murmura.swarm.hosting.schedule import learning_rate
 
@@ -82,7 +83,9 @@ class LayerHost:
             call = replace(call, backward=replace(call.backward, microbatch=weightless))
         try:
             return await self._queue(self._answer, call, incoming.tensors)
-        except torch.OutOfMemoryError as error:
+        except RuntimeError as error:
+            if not is_device_full(error):
+                raise
             log.warning("out of memory: layer=%d peer=%s", call.layer, incoming.peer)
             raise Refusal("busy", "the device is out of memory", 1.0) from error
 

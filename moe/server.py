@@ -44,6 +44,7 @@ from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.device import release_cache
 from murmura.swarm.hosting.errors import BusyError, ClosedError, NonFiniteError
 from murmura.swarm.hosting.finite import norm, require_finite
+from murmura.swarm.hosting.memory import Shortage, is_device_full
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.optimizers import MakeOptimizer
 from murmura.swarm.tensors.wire import from_wire, spec_of, to_wire
@@ -96,6 +97,7 @@ class Expert:
     """Rows computed together, once the device has run out of memory."""
     sequences: float = 0.0
     """Those whose gradients it has accumulated, if it steps once per batch of the run."""
+    shortage: Shortage = field(default_factory=Shortage)
 
 
 @dataclass(frozen=True, slots=True)
@@ -382,23 +384,25 @@ def _within_memory(expert: Expert, compute: Callable[..., Tensor], *inputs: Tens
     """Compute rows on the expert's device, in parts that fit. Raises BusyError if a single row does not."""
     hosted = expert.hosted
     total = len(inputs[0])
+    if expert.shortage.may_be_over():
+        expert.rows_max = None
     rows = min(total, expert.rows_max or total)
     while True:
         parts = zip(*(torch.split(tensor, rows) for tensor in inputs), strict=True)
         try:
             results = [compute(*(each.to(hosted.device) for each in part)).cpu() for part in parts]
-        except torch.OutOfMemoryError:
+        except Exception as error:
+            hosted.reset_gradient()  # of the earlier parts
+            if not is_device_full(error):
+                raise
             log.warning(
                 "out of memory: expert=%s rows=%d device=%s", expert.uid, rows, hosted.device
             )
-        except Exception:
-            hosted.reset_gradient()  # of the earlier parts
-            raise
         else:
             if rows < total:
                 expert.rows_max = rows
             return _joined(results)
-        hosted.reset_gradient()
+        expert.shortage.occurred()
         release_cache(hosted.device)
         if not (rows := rows // 2):
             raise BusyError("the device is out of memory")

@@ -53,6 +53,7 @@ class Overlap:
         self._step = step
         self._turn = threading.Lock()
         self._modules: list[nn.Module] = []
+        self._budget: int | None = None
         self._pool: ThreadPoolExecutor | None = None
 
     def compute(self, own: Passes, batch: Batch, *, gradient: bool) -> float:
@@ -66,6 +67,9 @@ class Overlap:
             self._pool = None
 
     def _differentiate(self, own: Passes, batch: Batch) -> float:
+        if self._budget != own.microbatches.activation_budget:  # the aliases have copied it
+            self._budget = own.microbatches.activation_budget
+            self.close()
         if self._pool is None:
             self._modules = [_alias(own.hosted.module) for _ in range(self._count)]
             threads = torch.get_num_threads()
@@ -77,7 +81,7 @@ class Overlap:
         lanes = [self._pool.submit(work, own, module, parts) for module in self._modules]
         if errors := [error for lane in lanes if (error := lane.exception())]:
             own.hosted.reset_gradient()
-            self.close()  # a retry may lower the activation budget, which the aliases have copied
+            self.close()
             raise errors[0]
         own.hosted.gradient().div_(len(batch.x))
         return sum(lane.result() for lane in lanes) / len(batch.x)

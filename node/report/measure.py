@@ -24,6 +24,7 @@ from murmura.swarm.collective.round_cost import round_seconds
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting import device as devices
 from murmura.swarm.hosting.errors import DeviceError, NonFiniteError
+from murmura.swarm.hosting.memory import is_out_of_memory
 from murmura.swarm.hosting.speedups import Speedups
 from murmura.swarm.huggingface.causal_lm import bare
 from murmura.swarm.learner.workers.opening import open_learner
@@ -56,7 +57,9 @@ def measure(config: NodeConfig, seconds: float, say: Callable[[str], None]) -> R
         raise ConfigError(f"cannot build the report's model: {error}") from error
     except OSError as error:
         raise file_error(error, "cannot write the report's temporary model") from error
-    except (torch.OutOfMemoryError, NonFiniteError) as error:
+    except (RuntimeError, NonFiniteError) as error:
+        if isinstance(error, RuntimeError) and not is_out_of_memory(error):
+            raise
         reason = str(error).partition("\n")[0]
         raise NodeError(
             f"the benchmark failed on this device: {reason}",

@@ -8,8 +8,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-import torch
-
 from murmura.node.errors import ConfigError, NodeError, NotRunningError, file_error
 from murmura.node.host.config import Effective
 from murmura.node.host.paths import Paths
@@ -19,6 +17,7 @@ from murmura.swarm.data.chat.template import Template
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Message
 from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.hosting.memory import is_out_of_memory
 from murmura.swarm.inference.model import (
     Renderer,
     RequestError,
@@ -71,7 +70,9 @@ def explained_errors(verb: str, out_of_memory: NodeError) -> Iterator[None]:
         ) from error
     except (DataError, DeviceError, RequestError) as error:
         raise ConfigError(str(error)) from error
-    except (MemoryError, torch.OutOfMemoryError) as error:
+    except (MemoryError, RuntimeError) as error:
+        if not is_out_of_memory(error):
+            raise
         raise out_of_memory from error
     except OSError as error:
         raise file_error(error, f"cannot {verb} the model") from error

@@ -25,6 +25,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.hosting.memory import is_out_of_memory
 from murmura.swarm.learner.personal import Personal, personalize
 from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.state.start import PARAMETERS_SUFFIX
@@ -88,7 +89,9 @@ def _adapt(
         )
     except (DataError, DeviceError) as error:
         raise NodeError(str(error)) from error
-    except (MemoryError, torch.OutOfMemoryError) as error:
+    except (MemoryError, RuntimeError) as error:
+        if not is_out_of_memory(error):
+            raise
         raise NodeError(
             "there is not enough memory to adapt the model",
             "`murmura stop` frees that of a running node",

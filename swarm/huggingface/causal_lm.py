@@ -79,7 +79,8 @@ class CausalLm(StageModule):
         """Choose how a microbatch stays within the budget."""
         if self.activations is None or self.activation_budget is None:
             return Savings()
-        return self.activations.savings(tokens, self.activation_budget)
+        on_cpu = device_of(self).type == "cpu"
+        return self.activations.savings(tokens, self.activation_budget, on_cpu=on_cpu)
 
     def forward(self, x: Tensor) -> Tensor:
         """Map tokens or activations (B, T, width) to activations or logits."""

@@ -107,7 +107,7 @@ def token_losses(
         if savings.chunked_loss and module.can_chunk and len(labels):
             output, states = _predict(network, places, inputs, positions=1)
             if states is not None and _has_known_head(network, states, output.logits):
-                return chunked_cross_entropy(network, states, labels), output
+                return chunked_cross_entropy(network, states, labels, savings.chunk_logits), output
             log.warning("the loss of a %s model cannot be chunked", network.config.model_type)
             module.can_chunk = False
         output, states = _predict(network, places, inputs)

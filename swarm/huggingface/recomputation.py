@@ -53,9 +53,11 @@ def logits_of(network: Any, states: Tensor) -> Tensor:
     return logits
 
 
-def chunked_cross_entropy(network: Any, states: Tensor, labels: Tensor) -> Tensor:
+def chunked_cross_entropy(
+    network: Any, states: Tensor, labels: Tensor, chunk_logits: int = LOSS_CHUNK_LOGITS
+) -> Tensor:
     """Return the loss of each token, (N,), from the head's input (N, width), without all logits at once."""
-    rows = max(1, LOSS_CHUNK_LOGITS // network.config.vocab_size)
+    rows = max(1, chunk_logits // network.config.vocab_size)
     chunks = zip(torch.split(states, rows), torch.split(labels, rows), strict=True)
     return torch.cat([checkpoint(_losses, network, *c, use_reentrant=False) for c in chunks])
 

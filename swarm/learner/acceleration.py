@@ -18,6 +18,7 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting.device import cpu_has_bfloat16, precision
 from murmura.swarm.hosting.device_names import MPS
 from murmura.swarm.hosting.errors import StepInterruptedError
+from murmura.swarm.hosting.memory import is_device_full
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.progress import allowing
 from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
@@ -89,9 +90,9 @@ class Acceleration:
             try:
                 with self._compiled_parts():
                     return passes()
-            except (torch.OutOfMemoryError, StepInterruptedError):
-                raise
-            except Exception as error:  # noqa: BLE001 - any other cause recurs below
+            except Exception as error:  # a cause other than the compiler recurs below
+                if is_device_full(error) or isinstance(error, StepInterruptedError):
+                    raise
                 reason = str(error).strip().partition("\n")[0]
                 log.info("training continues without torch.compile: reason=%s", reason)
                 self._parts = []

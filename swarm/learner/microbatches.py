@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from typing import TypeVar
-
-import torch
+from typing import Final, TypeVar
 
 from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting.device import free_bytes, release_cache
+from murmura.swarm.hosting.memory import Shortage, is_device_full
 from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.hosting.progress import advance, check_interrupt
 from murmura.swarm.learner.batch import Batch, ExampleBatch
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.footprint import microbatch_tokens
@@ -20,9 +21,14 @@ log = logging.getLogger(__name__)
 
 Result = TypeVar("Result")
 
+_WAITS_S: Final = (0.0, 0.5, 1.0, 2.0)
+"""Before further attempts with the least memory. Longer waits would hold up the other members."""
+
 
 class Microbatches:
     """Smaller microbatches come first. Activations are recomputed only if one sequence is too large.
+
+    A GPU's free memory is measured again from time to time, because other programs share it.
 
     Args:
       samples_max: the task's own limit, which applies when the free memory is unknown.
@@ -33,18 +39,16 @@ class Microbatches:
         self, run: RunSpec, hosted: HostedModule, samples_max: int | None, spare_bytes: int | None
     ) -> None:
         self._hosted = hosted
-        self._samples_max = samples_max
+        self._model = run.model.transformer
+        self._task_samples_max = samples_max
+        self._spare_bytes = spare_bytes
+        self._samples_max: int | None = None
         self._tokens_max: int | None = None
         self._last_samples = 1
-        on_cpu = hosted.device.type == "cpu"
-        budget = spare_bytes
-        if not on_cpu:  # half of what the gradient leaves, because memory fragments
-            budget = max(0, free_bytes(hosted.device) - hosted.flat.nbytes) // 2
-        if isinstance(hosted.module, StageModule):
-            hosted.module.activation_budget = budget
-        if budget is not None and (model := run.model.transformer):
-            self._samples_max = None
-            self._tokens_max = microbatch_tokens(model, budget, on_cpu=on_cpu)
+        self._shortage = Shortage()
+        self.activation_budget: int | None = None
+        self._plan()
+        if (budget := self.activation_budget) is not None and self._model:
             log.info(
                 "activations: budget_mb=%d microbatch_tokens=%d", budget >> 20, self._tokens_max
             )
@@ -60,14 +64,41 @@ class Microbatches:
             yield part
 
     def retrying(self, work: Callable[[], Result]) -> Result:
-        """Call `work`, which uses `split`, until it fits. Raises torch.OutOfMemoryError."""
+        """Call `work`, which uses `split`, until it fits. Raises the device's error if it never does."""
+        is_shared = self._hosted.device.type != "cpu"
+        if is_shared and self._shortage.may_be_over():
+            self._plan()
+        waits_s = iter(_WAITS_S if is_shared else ())
         while True:
             try:
                 return work()
-            except torch.OutOfMemoryError:
-                if not self._use_less():
+            except RuntimeError as error:
+                if not is_device_full(error):
+                    raise
+                self._shortage.occurred()
+                if (wait_s := 0.0 if self._use_less() else next(waits_s, None)) is None:
                     raise
             release_cache(self._hosted.device)
+            time.sleep(wait_s)
+            advance()
+            check_interrupt()
+
+    def _plan(self) -> None:
+        hosted = self._hosted
+        on_cpu = hosted.device.type == "cpu"
+        budget = self._spare_bytes
+        if not on_cpu:  # half of what the gradient leaves, because memory fragments
+            budget = max(0, free_bytes(hosted.device) - hosted.flat.nbytes) // 2
+        self._set_budget(budget)
+        self._samples_max = self._task_samples_max
+        if budget is not None and self._model:
+            self._samples_max = None
+            self._tokens_max = microbatch_tokens(self._model, budget, on_cpu=on_cpu)
+
+    def _set_budget(self, budget: int | None) -> None:
+        self.activation_budget = budget
+        if isinstance(module := self._hosted.module, StageModule):
+            module.activation_budget = budget
 
     def _use_less(self) -> bool:
         module = self._hosted.module
@@ -76,7 +107,7 @@ class Microbatches:
             self._samples_max = self._last_samples = self._last_samples // 2
             log.warning("out of memory: samples_at_once=%d device=%s", self._samples_max, device)
         elif isinstance(module, StageModule) and module.activation_budget != 0:
-            module.activation_budget = 0
+            self._set_budget(0)
             log.warning("out of memory, recomputing activations: device=%s", device)
         else:
             return False

@@ -19,6 +19,9 @@ from murmura.protocols.run.model import LayeredModelSpec, Transformer
 from murmura.swarm.models.cut import Cut
 
 LOSS_CHUNK_LOGITS: Final = 1 << 22
+"""Few enough for a CPU's cache, and the least on any device."""
+_GPU_CHUNK_LOGITS: Final = 1 << 27
+"""Each chunk reads the whole head and produces a gradient of it, which limits a GPU's speed."""
 _LOGIT_COPIES: Final = 3
 """Log probabilities, their gradient and that of the logits exist at the same time."""
 _COPIED_BYTES_MAX: Final = 256 << 20
@@ -97,6 +100,7 @@ class Savings:
 
     chunked_loss: bool = False
     recomputed_layers: int = 0
+    chunk_logits: int = LOSS_CHUNK_LOGITS
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,22 +137,30 @@ class Activations:
         layers = (self.layers - recomputed + 1) * self.layer_bytes + recomputed * self.input_bytes
         logits = tokens * self.logit_bytes
         if savings.chunked_loss:
-            logits = min(logits, 4 * _LOGIT_COPIES * LOSS_CHUNK_LOGITS)
+            logits = min(logits, 4 * _LOGIT_COPIES * savings.chunk_logits)
         return tokens * layers + logits + (self.layers - recomputed) * self.expert_bytes
 
     def tokens_within(self, budget: int) -> int:
         """Return how many tokens fit without savings."""
         return budget // (self.size(1, Savings()) - self.size(0, Savings()))
 
-    def savings(self, tokens: int, budget: int) -> Savings:
+    def savings(self, tokens: int, budget: int, *, on_cpu: bool = True) -> Savings:
         """Return the fewest savings with which a microbatch fits, or all of them."""
+        chunk = LOSS_CHUNK_LOGITS if on_cpu else self._gpu_chunk_logits(tokens, budget)
         if self.expert_bytes and self.size(tokens, Savings()) > budget:
-            return Savings(tokens > self.tokens_within(budget), recomputed_layers=self.layers)
+            return Savings(tokens > self.tokens_within(budget), self.layers, chunk)
         if not self.can_save or tokens <= self.tokens_within(budget):
             return Savings()
-        excess = self.size(tokens, Savings(chunked_loss=True)) - budget
+        excess = self.size(tokens, Savings(chunked_loss=True, chunk_logits=chunk)) - budget
         layers = math.ceil(excess / (tokens * (self.layer_bytes - self.input_bytes)))
-        return Savings(chunked_loss=True, recomputed_layers=max(0, min(self.layers, layers)))
+        layers = max(0, min(self.layers, layers))
+        return Savings(chunked_loss=True, recomputed_layers=layers, chunk_logits=chunk)
+
+    def _gpu_chunk_logits(self, tokens: int, budget: int) -> int:
+        """The loss may take half of what remains if every layer is recomputed."""
+        least = Savings(chunked_loss=True, recomputed_layers=self.layers, chunk_logits=0)
+        fitting = (budget - self.size(tokens, least)) // 2 // (4 * _LOGIT_COPIES)
+        return max(LOSS_CHUNK_LOGITS, min(fitting, _GPU_CHUNK_LOGITS))
 
     def size_within(self, tokens: int, budget: int) -> int:
         return self.size(tokens, self.savings(tokens, budget))

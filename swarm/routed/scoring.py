@@ -8,13 +8,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-import torch
-
 from murmura.swarm.answers.questions import questions_in, shuffled
 from murmura.swarm.data.corpus.split import Corpus, as_corpus
 from murmura.swarm.expert_library.expert import BASE, Expert
 from murmura.swarm.expert_library.library import Library
 from murmura.swarm.export.result import ResultError
+from murmura.swarm.hosting.memory import is_out_of_memory
 from murmura.swarm.inference.model import RequestError
 from murmura.swarm.learner.personal import open_validation_task
 from murmura.swarm.learner.task import TextTask
@@ -68,5 +67,7 @@ def explained(failure: str) -> Iterator[None]:
         yield
     except RequestError as error:
         raise ResultError(str(error)) from error
-    except (MemoryError, torch.OutOfMemoryError) as error:
+    except (MemoryError, RuntimeError) as error:
+        if not is_out_of_memory(error):
+            raise
         raise ResultError(f"{failure}: there is not enough memory") from error

@@ -10,7 +10,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-import torch
 import trio
 
 from murmura.protocols.errors import RemoteProtocolError
@@ -28,6 +27,7 @@ from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.errors import BusyError, ClosedError, NonFiniteError
+from murmura.swarm.hosting.memory import is_device_full
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.kinds.models.base import Cache
 from murmura.swarm.staged_inference.decoder import CacheSize, Decoder
@@ -135,7 +135,9 @@ class GenerationServer:
             raise Refusal("not-here", self._unavailable) from error
         except NonFiniteError as error:
             raise Refusal("diverged", str(error)) from error
-        except torch.OutOfMemoryError as error:
+        except RuntimeError as error:
+            if not is_device_full(error):
+                raise
             raise Refusal("busy", "this node is out of memory") from error
         except (BusyError, ClosedError) as error:
             raise Refusal("failed", str(error)) from error

@@ -1,12 +1,11 @@
-"""Recognize failed allocations, and tell the user what to do about them."""
+"""Tells the user what to do about a lack of memory."""
 
 from __future__ import annotations
 
-import errno
 import logging
 from typing import Final
 
-import torch
+from murmura.swarm.hosting.memory import is_device_full, is_out_of_memory
 
 log = logging.getLogger(__name__)
 
@@ -20,14 +19,10 @@ _SMALLER_RUN: Final = (
 
 def memory_problem(error: Exception, activity: str) -> str | None:
     """Log a lack of memory and return its text for the status. None for any other error."""
-    if isinstance(error, torch.OutOfMemoryError):
+    if is_device_full(error):
         where = "GPU"
         advice = "Stop other programs that use it and restart, or use `murmura run --device cpu`"
-    elif (
-        isinstance(error, MemoryError)
-        or (isinstance(error, OSError) and error.errno == errno.ENOMEM)
-        or (isinstance(error, RuntimeError) and "DefaultCPUAllocator" in str(error))
-    ):
+    elif is_out_of_memory(error):
         where = "machine"
         advice = "Free some memory and restart"
     else:

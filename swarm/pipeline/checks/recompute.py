@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final, Protocol
 
 import trio
-from torch import OutOfMemoryError, Tensor
+from torch import Tensor
 
 from murmura.protocols.earlier_names import formerly
 from murmura.protocols.errors import RemoteProtocolError
@@ -26,6 +26,7 @@ from murmura.swarm.calls import CALL_FAILURES, Refusal, WireTensor
 from murmura.swarm.data.sequences import Sampler
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.hosting.memory import is_device_full
 from murmura.swarm.pipeline.checks.sketch import Sketcher
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.transfer.boundary import Boundary
@@ -74,7 +75,11 @@ class Replay:
             try:
                 for job in remaining:
                     found.append(await self._sketch(*job))  # noqa: PERF401
-            except (*CALL_FAILURES, Refusal, RemoteProtocolError, NonFiniteError, OutOfMemoryError):
+            except (*CALL_FAILURES, Refusal, RemoteProtocolError, NonFiniteError):
+                nursery.cancel_scope.cancel()
+            except RuntimeError as error:
+                if not is_device_full(error):
+                    raise
                 nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:

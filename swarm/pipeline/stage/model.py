@@ -26,9 +26,15 @@ from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import LOSS_MAX
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.device import find_device, precision, release_cache, room_for_more
+from murmura.swarm.hosting.device import (
+    find_device,
+    precision,
+    release_cache,
+    room_for_more,
+)
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.finite import require_finite
+from murmura.swarm.hosting.memory import Shortage, is_device_full
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import exact_cos, learning_rate
 from murmura.swarm.kinds.models.registry import build_stage
@@ -59,11 +65,9 @@ def open_stage(run: RunSpec, stage: int, device: str, spare_bytes: int = 0) -> H
       spare_bytes: Host memory for activations; a GPU uses its own. Half is for the running call, and half for cached
         forward passes.
     """
-    found = find_device(device)
-    hosted = HostedStage(run, stage, found)
-    if found != "cpu":  # half of what the accumulator and one call's gradient leave
-        spare_bytes = max(0, room_for_more(found, spare_bytes) - hosted.flat.nbytes)
+    hosted = HostedStage(run, stage, find_device(device))
     hosted.kept.spare_bytes = hosted.module.activation_budget = spare_bytes // 2
+    hosted.lift_limits()
     return hosted
 
 
@@ -79,6 +83,7 @@ class HostedStage(HostedModule):
         self, run: RunSpec, stage: int, device: str = "cpu", *, spare_bytes: int = 0
     ) -> None:
         self.kept = KeptForwards(spare_bytes)
+        self.shortage = Shortage()
         self.run = run
         self.stage = stage
         self.is_first = stage == 0
@@ -91,18 +96,28 @@ class HostedStage(HostedModule):
         super().__init__(module, pipeline.optimizer, device=device, apart=device != "cpu")
 
     def retrying(self, call: Callable[[], Result]) -> Result:
-        """Run a call, retrying with less memory whenever it runs out. Raises torch.OutOfMemoryError."""
+        """Run a call, retrying with less memory whenever it runs out, as long as that is possible."""
+        if self.shortage.may_be_over():
+            self.lift_limits()
         counted = self.counted
         while True:
             try:
                 return call()
-            except torch.OutOfMemoryError:
-                if self.counted != counted or not self._use_less():
+            except RuntimeError as error:
+                if not is_device_full(error) or self.counted != counted or not self._use_less():
                     raise
             release_cache(self.device)
 
+    def lift_limits(self) -> None:
+        """Compute whole microbatches, and on a GPU plan with the memory that is free now."""
+        self._rows_max = None
+        if self.device.type != "cpu":  # half of what the accumulator and one call's gradient leave
+            room = room_for_more(str(self.device), 0) + self.kept.used_bytes // 2 - self.flat.nbytes
+            self.kept.spare_bytes = self.module.activation_budget = max(0, room) // 2
+
     def _use_less(self) -> bool:
         """Reduce memory use: cache fewer forward passes, then none, then compute fewer sequences at once, then recompute layers."""
+        self.shortage.occurred()
         if self.kept.spare_bytes:
             self.kept.spare_bytes = self.kept.used_bytes // 2
             self.kept.clear()

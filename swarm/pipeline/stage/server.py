@@ -24,6 +24,7 @@ from murmura.swarm.hosting.errors import (
     StepAheadError,
     StepPassedError,
 )
+from murmura.swarm.hosting.memory import is_device_full
 from murmura.swarm.pipeline.stage.model import HostedStage, LossResult
 from murmura.swarm.pipeline.stage.throughput import Pass, PassTimes
 from murmura.swarm.pipeline.transfer.boundary import Outgoing, coding_error
@@ -145,7 +146,7 @@ class StageServer:
         x = call.tensors[0]
         key = (self.stage.stage, *kind, call.step, x.dtype, tuple(x.shape[1:]))
         work = functools.partial(self._together, compute, split)
-        joins = self._joins and self._is_quick
+        joins = self._joins and self._is_quick and not self.stage.shortage.is_limiting
         return await self._compute.run_joined(
             work, call, key=key if joins else None, size=call.microbatches, on_value=on_value
         )
@@ -184,11 +185,11 @@ class StageServer:
             return [outcome.Value(result) for result in split(whole, calls)]
         except NonFiniteError:
             pass  # one caller's non-finite values must not fail the other calls
-        except torch.OutOfMemoryError:
-            if self.stage.counted != counted:
+        except RuntimeError as error:
+            if not is_device_full(error) or self.stage.counted != counted:
                 raise
-            self._joins = False
-        if not self._joins:
+            self.stage.shortage.occurred()
+        if self.stage.shortage.is_limiting:
             release_cache(self.stage.device)
         return [self._together(compute, split, [call])[0] for call in calls]
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final, TypeAlias
 
 import torch
@@ -19,6 +18,7 @@ from murmura.swarm.averaging.codecs import CODECS, Codec, Int8
 from murmura.swarm.calls import WireTensor
 from murmura.swarm.data.sequences import IGNORED
 from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.memory import is_device_full
 from murmura.swarm.pipeline.transfer import four_bits
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor
 from murmura.swarm.pipeline.transfer.shapes import as_sent
@@ -54,8 +54,11 @@ class Boundary:
         `pack`, so that it overlaps with the next computation.
         """
         if not tensor.is_cpu and self._kind != "exact":
-            with suppress(torch.OutOfMemoryError):
+            try:
                 return self._encode(tensor)
+            except RuntimeError as error:
+                if not is_device_full(error):
+                    raise
         return tensor.cpu()
 
     async def pack(self, tensor: Outgoing) -> EncodedTensor:

@@ -100,6 +100,13 @@ def test_no_more_is_recomputed_than_the_budget_requires(tokens, budget):
     assert activations.savings(tokens, budget) == next(fitting, options[-1])
 
 
+@given(st.integers(1, 8192), st.integers(0, 8 * GB))
+def test_the_larger_loss_chunks_of_a_gpu_fit_wherever_small_ones_do(tokens, budget):
+    activations = Activations.of(MODEL, whole(MODEL))
+    size = activations.size(tokens, activations.savings(tokens, budget, on_cpu=False))
+    assert size <= max(budget, activations.size_within(tokens, budget))
+
+
 def test_sizes_as_people_type_them():
     assert MemorySizes()("8GB, 1.5 gib,512M") == (8 * GB, 3 * GB // 2, GB // 2)
 

@@ -13,11 +13,12 @@ from safetensors.torch import load_file, save_file
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.huggingface import shards
 from murmura.swarm.export.huggingface.saving import save_folder
-from murmura.swarm.huggingface import causal_lm, cutting, frozen, loss, recomputation
+from murmura.swarm.huggingface import causal_lm, cutting, frozen, loss
 from murmura.swarm.huggingface.adapters import add_adapters, merged
 from murmura.swarm.huggingface.frozen import FrozenWeight, freeze
 from murmura.swarm.huggingface.network import build
 from murmura.swarm.huggingface.opening import describe
+from murmura.swarm.models import footprint
 from murmura.swarm.models.cut import cut_of
 from murmura.swarm.models.footprint import frozen_bytes, trained_parameters, whole
 from tests.swarm.huggingface.families import FAMILIES, write_family
@@ -32,7 +33,7 @@ WIDE = {"hidden_size": 64, "intermediate_size": 192, "head_dim": 16}
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch):
     monkeypatch.setattr(frozen, "_CPU_ELEMENTS", 1500)
-    monkeypatch.setattr(recomputation, "LOSS_CHUNK_LOGITS", 8000)
+    monkeypatch.setattr(footprint, "LOSS_CHUNK_LOGITS", 8000)
     monkeypatch.delattr(causal_lm, "_with_weights")  # which would load the whole model
 
 
