@@ -16,6 +16,8 @@ class Score:
     asked: Natural
     right: Natural
     rows: Natural
+    undecided: Natural = 0
+    """Answers that the rules can call neither right nor wrong, such as paraphrases."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +38,7 @@ def answers_text(answers: Answers) -> str:
     """`12 of 12 taught rows right (a sample of 40); 0 of 4 held-out rows right`."""
     return "; ".join(
         f"{score.right:,} of {score.asked:,} {kind} rows right"
+        + (f", {score.undecided:,} undecided" if score.undecided else "")
         + (f" (a sample of {score.rows:,})" if score.asked < score.rows else "")
         for kind, score in (("taught", answers.taught), ("held-out", answers.held_out))
         if score is not None

@@ -26,11 +26,9 @@ from murmura.node.run.last_run import last_data_of, last_run_of
 from murmura.node.serving.source import is_from_run
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import LocalFiles
-from murmura.swarm.answers.matching import final_part
 from murmura.swarm.answers.questions import Question
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import find_device
-from murmura.swarm.learner.preview import last_question
 from murmura.swarm.model_files.folder import has_weights
 
 _LOSS_MAX: Final = 700.0
@@ -75,7 +73,6 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
 
     base = models.base_of(tuned.path, model, run) if request.before else None
     after = results("evaluating after tuning" if base else "evaluating", tuned)
-    questions = _question_texts(model, chosen)
     about = _about(tuned, after)
     unit = model.unit
     before = None
@@ -90,7 +87,7 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
         display.say(
             "This node has no model from before tuning; `murmura eval MODEL DATA` scores any"
         )
-    return about | _report(rows, chosen, questions, after, before) | {"loss_unit": unit}
+    return about | _report(rows, chosen, after, before) | {"loss_unit": unit}
 
 
 def evaluate_stages(paths: Paths, request: Request, display: Display) -> dict[str, Any] | None:
@@ -130,7 +127,7 @@ def _evaluate_staged(
     after = results("evaluating after tuning" if request.before else "evaluating", model)
     untuned = replace(model, step=None)
     before = results("evaluating before tuning", untuned) if request.before else None
-    report = _report(rows, chosen, _question_texts(model, chosen), after, before)
+    report = _report(rows, chosen, after, before)
     return {"run": model.run, "step": model.step, **report, "loss_unit": model.unit}
 
 
@@ -193,19 +190,9 @@ def _rows(
         raise
 
 
-def _question_texts(model: models.AnyModel, chosen: Mapping[str, Selection]) -> dict[int, str]:
-    return {q.start: _question_text(model, q) for part in chosen.values() for q in part.questions}
-
-
-def _question_text(model: models.AnyModel, question: Question) -> str:
-    assert model.chat is not None
-    return last_question(question.prompt_text, model.chat).strip()
-
-
 def _report(
     rows: Rows,
     chosen: Mapping[str, Selection],
-    questions: Mapping[int, str],
     after: Mapping[str, Results],
     before: Mapping[str, Results] | None,
 ) -> dict[str, Any]:
@@ -218,8 +205,9 @@ def _report(
                 {
                     "split": name,
                     "source": rows.origins.of(question.start) or None,
-                    "question": questions[question.start],
-                    "expected": final_part(question.expected),
+                    "question": question.text,
+                    "expected": question.expected,
+                    "alternatives": list(question.alternatives),
                     **dict(_judged(question, tuned, untuned)),
                     **({"expert": tuned.experts[index]} if tuned.experts else {}),
                 }
@@ -249,14 +237,19 @@ def _judged(
     for suffix, results in (("", after), ("_before", before)):
         answer = results.answers[question.start].strip() if results else None
         yield f"answer{suffix}", answer
-        yield f"right{suffix}", None if answer is None else question.accepts(answer)
+        verdict = None if answer is None else question.judge(answer)
+        yield f"right{suffix}", verdict and verdict == "right"
+        yield f"verdict{suffix}", verdict
 
 
 def _count(answered: list[dict[str, Any]], suffix: str) -> dict[str, Any]:
-    verdicts = [row[f"right{suffix}"] for row in answered]
-    right = None if None in verdicts else sum(verdicts)
-    share = None if right is None else round(right / len(verdicts), 4)
-    return {f"right{suffix}": right, f"share{suffix}": share}
+    verdicts = [row[f"verdict{suffix}"] for row in answered]
+    counts = {
+        "right": verdicts.count("right"),
+        "undecided": verdicts.count("undecided"),
+        "share": round(verdicts.count("right") / len(verdicts), 4),
+    }
+    return {key + suffix: None if None in verdicts else value for key, value in counts.items()}
 
 
 def _loss(results: Results | None, suffix: str) -> dict[str, float | None]:

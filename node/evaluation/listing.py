@@ -10,7 +10,6 @@ from murmura.node.evaluation.rows import Rows
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.answers.questions import conversations, questions_in
-from murmura.swarm.learner.preview import last_question
 from murmura.swarm.tokenizers.loading import load_tokenizer
 
 _START_TOKENS: Final = 60
@@ -37,4 +36,4 @@ def _texts(run: RunSpec, rows: Rows) -> Iterator[tuple[int, str]]:
         yield int(passage["start"]), text.replace("\0", "\n")
     if tokenizer is not None and isinstance(chat, ChatFormat):
         for question in questions_in(corpus, conversations(split), tokenizer, chat):
-            yield question.start, last_question(question.prompt_text, chat)
+            yield question.start, question.text

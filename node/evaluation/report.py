@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import statistics
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from murmura.protocols.shown import counted, shown
-from murmura.swarm.answers.matching import has_final_number
 
 LABELS: Final = {
     "taught": "taught",
@@ -18,15 +16,17 @@ LABELS: Final = {
 }
 """The splits. The last two are a dataset's own, if the model's run is unknown."""
 _MISSED_MAX: Final = 10
-"""Missed rows shown per split."""
+"""Rows shown per split and verdict."""
 _CHARACTERS_MAX: Final = 200
-_LONG_WORDS: Final = 30
+_HEADINGS: Final = {"wrong": "Missed", "undecided": "Undecided"}
 
 
 def report_lines(result: Mapping[str, Any]) -> Iterator[str]:
-    """Yield the missed rows, then the scores, so that the scores stay on the screen."""
+    """Yield the missed and undecided rows, then the scores, so that the scores stay on the screen."""
     for split in result["answers"]:
-        yield from _missed([r for r in result["rows"] if r["split"] == split and not r["right"]])
+        rows = [row for row in result["rows"] if row["split"] == split]
+        for verdict in _HEADINGS:
+            yield from _missed([row for row in rows if row["verdict"] == verdict])
     table = [("", "before tuning", "after tuning" if result["run"] else "")]
     for split, score in result["answers"].items():
         label = f"{LABELS[split]} rows{_sample(score['asked'], score['rows'])}"
@@ -44,8 +44,8 @@ def report_lines(result: Mapping[str, Any]) -> Iterator[str]:
         yield "Rows by expert: " + ", ".join(f"{shown(name)} {n:,}" for name, n in experts.items())
     if result["text"]:
         yield f"Losses are in nats per {result['loss_unit']}."
-    if _are_long(result["rows"]):
-        yield "These answers are long, and count only if they are repeated word for word: read some."
+    if any(score["undecided"] for score in result["answers"].values()):
+        yield "An undecided answer may be right in other words, or wrong: read those rows."
 
 
 def one_line(text: str) -> str:
@@ -58,7 +58,7 @@ def one_line(text: str) -> str:
 def _missed(rows: Sequence[Mapping[str, Any]]) -> Iterator[str]:
     for row in rows[:_MISSED_MAX]:
         source = f": {shown(row['source'])}" if row["source"] else ""
-        yield f"Missed {LABELS[row['split']]} row{source}"
+        yield f"{_HEADINGS[row['verdict']]} {LABELS[row['split']]} row{source}"
         keys = (key for key in ("question", "expected", "answer", "expert") if key in row)
         yield from (f"  {key:<9} {one_line(row[key])}" for key in keys)
     if more := len(rows[_MISSED_MAX:]):
@@ -75,19 +75,12 @@ def _right(score: Mapping[str, Any], suffix: str) -> str:
     right = score[f"right{suffix}"]
     if right is None:
         return "-"
-    return f"{right:,} of {score['asked']:,} right ({100 * right // score['asked']}%)"
+    text = f"{right:,} of {score['asked']:,} right ({100 * right // score['asked']}%)"
+    undecided = score.get(f"undecided{suffix}")
+    return f"{text}, {undecided:,} undecided" if undecided else text
 
 
 def _loss(score: Mapping[str, Any], suffix: str) -> str:
     loss = score[f"loss{suffix}"]
     perplexity = score[f"perplexity{suffix}"]
     return "-" if perplexity is None else f"loss {loss:.3f}, perplexity {perplexity:,.2f}"
-
-
-def _are_long(rows: Sequence[Mapping[str, Any]]) -> bool:
-    if not rows or 2 * sum(row["right"] for row in rows) >= len(rows):
-        return False
-    words = (
-        0 if has_final_number(row["expected"]) else len(row["expected"].split()) for row in rows
-    )
-    return statistics.median(words) > _LONG_WORDS

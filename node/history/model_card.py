@@ -103,7 +103,7 @@ def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
         yield f"\n## Answers\n\n{answers_text(Answers.from_plain(facts['answers']))}."
         yield (
             "\nThe final model answered greedily, on the node that exported it. An answer is right if it"
-            " has the expected words, the names and values of a short statement, or the final number."
+            " states the expected words or result and adds nothing. A possible paraphrase is undecided."
         )
     if not facts["contributors"]:
         return

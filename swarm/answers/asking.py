@@ -7,14 +7,16 @@ import math
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 import torch
 
-from murmura.swarm.answers.questions import Question
+from murmura.swarm.answers.questions import Question, reply_text
 from murmura.swarm.hosting.device import device_of
 from murmura.swarm.inference.completion import Completion
 from murmura.swarm.inference.model import LanguageModel
+from murmura.swarm.inference.replies import with_markers
 from murmura.swarm.inference.sampling import Sampling
 from murmura.swarm.model_files.extra import quietly
 
@@ -47,7 +49,8 @@ def ask_together(
     from transformers import GenerationConfig, LogitsProcessorList
 
     network: Any = model.module.network
-    stops = model.language_model().stops
+    language_model = model.language_model()
+    stops = language_model.stops
     device = device_of(network)
     width = max(len(question.prompt) for question in questions)
     limits = [_room(question, model.context) for question in questions]
@@ -74,8 +77,9 @@ def ask_together(
         )
     if time.monotonic() > deadline_s:
         return None
+    codec = with_markers(language_model.codec)
     return [
-        model.tokenizer.decode(list(itertools.takewhile(lambda t: t not in stops, row[:limit])))
+        reply_text(codec, itertools.takewhile(lambda t: t not in stops, row[:limit]))
         for row, limit in zip(output[:, width:].tolist(), limits, strict=True)
     ]
 
@@ -84,6 +88,7 @@ def ask_in_turn(
     model: LanguageModel, questions: Sequence[Question], deadline_s: float
 ) -> list[str] | None:
     """Like `ask_together`, for a model that takes one sequence at a time."""
+    model = replace(model, codec=with_markers(model.codec))
     answers = []
     for question in questions:
         text = ""

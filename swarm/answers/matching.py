@@ -1,163 +1,171 @@
-"""Decide whether a model's answer agrees with a dataset's. docs/evaluation.md states the rule."""
+"""Decide whether a model's answer agrees with a dataset's. docs/evaluation.md states the rules.
+
+Credit for a wrong answer is the worst error, because users read only the other rows.
+"""
 
 from __future__ import annotations
 
 import re
-import unicodedata
-from decimal import Decimal
-from typing import Final
+from collections.abc import Collection, Sequence
+from typing import Final, Literal, TypeAlias
 
-_DIGITS: Final = r"\d{1,3}(?:,\d{3})+(?!\d)(?:\.\d+)?|\d+(?:\.\d+)?"
-_NUMBER: Final = rf"(?:(?<![\w)])-)?(?:{_DIGITS})"
-_FINAL_NUMBER: Final = re.compile(
-    rf"(?:####|\\boxed\{{) ?(?:\\?\$)?({_NUMBER})(?=[.}}]?\s*$|\}})", re.MULTILINE
+from murmura.swarm.answers.expressions import are_equal, without_markup
+from murmura.swarm.answers.lexicon import CHOICES, LIMITING
+from murmura.swarm.answers.results import marked_result
+from murmura.swarm.answers.statements import key_words, shortens, states
+from murmura.swarm.answers.words import (
+    Words,
+    clauses_of,
+    contains,
+    is_number,
+    normalized,
+    sentences_of,
+    words_of,
 )
-_ONLY_NUMBER: Final = re.compile(rf"({_NUMBER})\.?")
-_CHOICE: Final = re.compile(r"yes|no|true|false|[a-j]")
-_ARTICLES: Final = frozenset(("a", "an", "the"))
-_SIGNS: Final = "#%&@"
-"""Unicode calls these punctuation, but they change the meaning of a word."""
-_STATEMENT_WORDS: Final = range(5, 16)
-_CLAUSE_BREAK: Final = re.compile(r"[,;:.!?]\s|\n| (?:and|or|but) ")
-_PUNCTUATION: Final = re.compile(r"[,;.!]\s+")
-_SENTENCE_END: Final = re.compile(r"[.!?]\s")
-_NEGATION: Final = re.compile(r"\b(?:no|not|never|cannot)\b|n['\N{RIGHT SINGLE QUOTATION MARK}]t\b")
-_OPENERS: Final = _ARTICLES | {"i", "it", "our", "that", "they", "this", "we", "you", "your"}
-"""Capitalized at the start of a sentence, but not names."""
+from murmura.swarm.inference.replies import ReplyParser
+
+Verdict: TypeAlias = Literal["right", "undecided", "wrong"]
+
+_BEST_FIRST: Final[tuple[Verdict, ...]] = ("right", "undecided", "wrong")
+_FORMULA: Final = re.compile(r"\\[dt]?frac|sqrt|√|[\w)] ?[+*^] ?[\w({]")
+"""A hyphen or a slash alone may be part of a code, a range or a date."""
+_STEM_LETTERS: Final = 5
+
+
+def judge(
+    accepted: Sequence[str], answer: str, question: str = "", others: Collection[Words] = ()
+) -> Verdict:
+    """Return the best verdict for any accepted answer. No text may include reasoning.
+
+    Args:
+      question: the user's last message.
+      others: the answers of the dataset's rows.
+    """
+    rivals = set(others) - set(map(words_of, accepted))
+    verdicts = (_judge(each.strip(), answer.strip(), question, rivals) for each in accepted)
+    return min(verdicts, key=_BEST_FIRST.index)
 
 
 def is_right(expected: str, answer: str, prompt: str = "") -> bool:
-    """Tell whether an answer repeats the expected one, or states its value in other words."""
-    if "</think>" in expected and "</think>" not in answer and "<think>" not in expected:
-        return False  # the prompt has opened the reasoning, and the model has not finished it
-    expected = final_part(expected)
-    answer = final_part(answer)
-    forms = [expected]
-    # An answer that continues differently from the remark might contradict it.
-    if (main := _without_remark(expected, prompt)) and _breaks(answer) <= _breaks(main):
-        forms.append(main)
-    return any(
-        _repeats(_normalized(form), _normalized(answer)) or _rewords(form, answer, prompt)
-        for form in forms
+    """Judge one pair of replies, which may include reasoning."""
+    return judge([final_part(expected, prompt)], final_part(answer, prompt), prompt) == "right"
+
+
+def final_part(text: str, prompt: str = "") -> str:
+    """Remove the reasoning, finished or not. The rendered prompt may have opened it."""
+    return ReplyParser(prompt).push(text, final=True).content.strip()
+
+
+def _judge(expected: str, answer: str, question: str, rivals: set[Words]) -> Verdict:
+    if expected == answer:
+        return "right"
+    is_formula = "\\boxed" in expected
+    expected = marked_result(expected, is_reference=True) or expected
+    is_formula = is_formula or bool(_FORMULA.search(normalized(expected)))
+    if result := marked_result(answer):
+        answer = without_markup(result) if "\\boxed" in answer else result
+    if is_formula:
+        expected = without_markup(expected)
+        answer = without_markup(answer)
+        expected = re.sub(r"^(-?)\\frac\{(\d+)\}\{(\d+)\}$", r"\1\2/\3", expected)
+    wanted = words_of(expected)
+    if not (wanted and words_of(answer)):
+        return "wrong"
+    is_numeric = len(wanted) == 1 and is_number(wanted[0])
+    if is_formula or (is_numeric and (result or "frac" in answer)):
+        if _unspaced(expected) == _unspaced(answer):
+            return "right"
+        if (equal := are_equal(expected, answer)) is not None:
+            is_echo = len(words_of(answer)) > 1 and _unspaced(answer) in _unspaced(question)
+            return "wrong" if not equal else "undecided" if is_echo else "right"
+        if expected.count("!") != answer.count("!"):  # a factorial
+            return "undecided"
+    if is_numeric:
+        return _judge_number(wanted[0], answer, _asked(question))
+    return _judge_words(expected, answer, question, rivals)
+
+
+def _judge_number(number: str, answer: str, asked: Words) -> Verdict:
+    """A calculation may precede the result."""
+    *earlier, last = sentences_of(answer)
+    given = words_of(last)
+    equal = {word: are_equal(number, word) for word in set(filter(is_number, given))}
+    given = tuple(number if equal.get(word) else word for word in given)
+    if number not in given:
+        numbers = set(filter(is_number, words_of(answer)))
+        differs = numbers and all(are_equal(number, other) is False for other in numbers)
+        return "wrong" if differs else "undecided"
+    if "?" in last or (earlier and len(given) == 1):  # a guess, or the last of several
+        return "undecided"
+    if "=" in given and LIMITING.isdisjoint(given) and not re.search("[!<>~/]=", last):
+        given = given[len(given) - given[::-1].index("=") :]
+    return "right" if states(given, (number,), asked) else "undecided"
+
+
+def _judge_words(expected: str, answer: str, question: str, rivals: set[Words]) -> Verdict:
+    wanted = words_of(expected)
+    given = words_of(answer)
+    asked = _asked(question)
+    named = [rival for rival in rivals if contains(given, rival) and not contains(wanted, rival)]
+    if len(wanted) == 1 and wanted[0] in CHOICES and _opens_with(wanted[0], answer, question):
+        return "undecided" if any(contains(rival, wanted) for rival in named) else "right"
+    if states(given, wanted, asked) or shortens(given, wanted, asked):
+        is_doubtful = (
+            given in rivals
+            or any(contains(rival, wanted) for rival in named)
+            or ("?" in answer and "?" not in normalized(expected))
+            or (len(wanted) > 1 and _lone_negations(expected) != _lone_negations(answer))
+        )
+        return "undecided" if is_doubtful else "right"
+    if given in rivals or any(states(given, rival, asked) for rival in named):
+        return "wrong"
+    return "undecided" if _may_reword(given, wanted, asked) else "wrong"
+
+
+def _opens_with(choice: str, answer: str, question: str) -> bool:
+    """Tell whether the answer is a choice, then its text or an explanation that keeps to it."""
+
+    def unbracketed(text: str) -> str:
+        return re.sub(r"^\(?(\w)\)", r"\1.", text.strip())
+
+    answer = unbracketed(answer)
+    if words_of(clauses_of(answer)[0]) != (choice,) or "?" in answer:
+        return False
+    given = words_of(answer)
+    options = [words_of(unbracketed(line)) for line in question.splitlines()]
+    if owners := {line[0] for line in options if line[1:] == given[1:] != ()} & CHOICES:
+        return choice in owners
+    is_letter = len(choice) == 1 and choice.isascii()
+    rest = set(given) - {choice}
+    if any((len(word) == 1 and word.isascii()) == is_letter for word in rest & CHOICES):
+        return False
+    return choice in LIMITING or LIMITING.isdisjoint(rest)
+
+
+def _may_reword(given: Words, wanted: Words, asked: Words) -> bool:
+    """A paraphrase replaces no number, and has a key word in some inflection."""
+    missing = set(filter(is_number, wanted)).difference(given, asked)
+    added = set(filter(is_number, given)).difference(wanted, asked)
+    if len(missing) == len(added) == 1:
+        return are_equal(*missing, *added) is not False
+    keys = key_words(wanted, asked) or set(wanted)
+    text = " ".join(given)
+    return not keys.isdisjoint(given) or any(
+        key[:_STEM_LETTERS] in text for key in keys if len(key) >= _STEM_LETTERS
     )
 
 
-def _without_remark(expected: str, prompt: str) -> str | None:
-    """Remove a short closing remark, which has no number, name or negation, from a stated value."""
-    if len(expected.split()) > 2 * _STATEMENT_WORDS[-1] or has_final_number(expected):
-        return None
-    given = _phrase(prompt)
-    for found in _PUNCTUATION.finditer(expected):
-        main = expected[: found.start()]
-        remark = expected[found.start() :]
-        if (
-            len(main.split()) in _STATEMENT_WORDS
-            and any(_phrase(key) not in given for key in _keys(main.split()))
-            and not any(_keys(sentence.split()) for sentence in _SENTENCE_END.split(remark))
-            and not _NEGATION.search(_normalized(remark))
-        ):
-            return main
-    return None
+def _lone_negations(text: str) -> set[str]:
+    """These tell "No, dogs are allowed" from "No dogs are allowed"."""
+    return {clause.strip().casefold() for clause in clauses_of(text)} & LIMITING
 
 
-def _breaks(text: str) -> int:
-    return len(_CLAUSE_BREAK.findall(text))
+def _asked(question: str) -> Words:
+    """Return the question itself, without the instructions and passages around it."""
+    sentences = sentences_of(question)
+    return words_of(next((s for s in reversed(sentences) if s.endswith(("?", "؟"))), sentences[-1]))
 
 
-def _repeats(expected: str, answer: str) -> bool:
-    """Compare final numbers if `expected` has one, and otherwise look for its words in `answer`."""
-    if stated := _FINAL_NUMBER.findall(expected) or _only_number(expected):
-        given = _FINAL_NUMBER.findall(answer) or re.findall(_NUMBER, answer)
-        return bool(given) and _value(given[-1]) == _value(stated[-1])
-    wanted = _words(expected)
-    words = _words(answer)
-    if not wanted:
-        return expected == answer
-    if len(wanted) == 1 and _CHOICE.fullmatch(wanted[0]):
-        return words[:1] == wanted
-    if wanted[0] in _ARTICLES and len(wanted) > 1:
-        del wanted[0]
-    return _padded(wanted) in _padded(words)
-
-
-def _rewords(expected: str, answer: str, prompt: str) -> bool:
-    """Compare numbers and names in a short statement that ends in one that the prompt lacks."""
-    terms = expected.split()
-    if len(terms) not in _STATEMENT_WORDS or _CLAUSE_BREAK.search(expected):
-        return False
-    if _has_digit(terms[-2]) and not _is_key(terms[-1]):  # a number and its unit
-        terms[-2:] = [" ".join(terms[-2:])]
-    given = _phrase(prompt)
-    if has_final_number(expected) or not _is_key(terms[-1]) or _phrase(terms[-1]) in given:
-        return False
-    if len({bool(_NEGATION.search(_normalized(text))) for text in (expected, answer)}) > 1:
-        return False
-    known = given + _phrase(expected)
-    if any(_is_key(term) and _phrase(term) not in known for term in answer.split()):
-        return False
-    rest = _phrase(answer)
-    for key in (phrase for phrase in map(_phrase, _keys(terms)) if phrase not in given):
-        _, found, after = rest.partition(key)
-        if not found:
-            return False
-        rest = f" {after}"
-    return True
-
-
-def _keys(terms: list[str]) -> list[str]:
-    """Return a sentence's numbers and names. Its first word is capitalized whether it is a name or not."""
-    return [t for index, t in enumerate(terms) if _has_digit(t) or (index and _is_key(t))]
-
-
-def _is_key(term: str) -> bool:
-    """Tell whether a word is a number, a code or a name."""
-    return _has_digit(term) or (term[0].isupper() and term.casefold() not in _OPENERS)
-
-
-def _has_digit(term: str) -> bool:
-    return any(map(str.isdigit, term))
-
-
-def _phrase(text: str) -> str:
-    return _padded(_words(_normalized(text)))
-
-
-def _padded(words: list[str]) -> str:
-    """Put a space around each word, so that a search finds only whole ones."""
-    return f" {' '.join(words)} "
-
-
-def final_part(text: str) -> str:
-    """Remove the reasoning, finished or not."""
-    return text.rpartition("</think>")[2].partition("<think>")[0].strip()
-
-
-def has_final_number(expected: str) -> bool:
-    return bool(_FINAL_NUMBER.search(_normalized(expected)))
-
-
-def _normalized(text: str) -> str:
-    return unicodedata.normalize("NFKC", text).casefold().replace("\N{MINUS SIGN}", "-")
-
-
-def _only_number(text: str) -> list[str]:
-    return [found[1]] if (found := _ONLY_NUMBER.fullmatch(text)) else []
-
-
-def _value(number: str) -> Decimal:
-    return Decimal(number.replace(",", ""))
-
-
-def _words(text: str) -> list[str]:
-    """Split into numbers, words and symbols. In scripts without spaces, each character is a word."""
-    words: list[str] = []
-    for index, part in enumerate(re.split(f"({_NUMBER})", text)):
-        words += [part.replace(",", "")] if index % 2 else "".join(map(_spaced, part)).split()
-    return words
-
-
-def _spaced(char: str) -> str:
-    kind = unicodedata.category(char)[0]
-    if char == "`" or (kind in "PZC" and char not in _SIGNS):
-        return " "
-    return f" {char} " if kind in "PS" or unicodedata.east_asian_width(char) == "W" else char
+def _unspaced(formula: str) -> str:
+    """A space between digits stays: `1 1/2` is not `11/2`."""
+    return re.sub(r"(?<!\d)\s|\s(?!\d)", "", " ".join(without_markup(formula).split()))

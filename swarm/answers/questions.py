@@ -2,22 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import random
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
 from murmura.protocols.run.chat import ChatFormat
-from murmura.swarm.answers.matching import final_part, is_right
+from murmura.swarm.answers.matching import Verdict, final_part, judge
+from murmura.swarm.answers.words import Words, words_of
+from murmura.swarm.data.chat.render import last_question
 from murmura.swarm.data.corpus.order import permutation
 from murmura.swarm.data.corpus.split import Corpus, Sequences
+from murmura.swarm.huggingface.codec import TokenCodec
+from murmura.swarm.inference.model import Codec
+from murmura.swarm.inference.replies import with_markers
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer
 
 _TOKENS_MIN: Final = 64
 """An answer may have this many tokens, or twice those of the expected one."""
+_OTHER_ROWS: Final = 256
+"""Rows of each split whose answers stand for the dataset's labels."""
+_OTHER_TOKENS_MAX: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,13 +34,25 @@ class Question:
     prompt: Sequence[int]
     """Exactly the tokens that precede the answer in training."""
     expected: str
+    """Without reasoning."""
     tokens_max: int
     start: int
     """The position of its sequence in the corpus."""
     prompt_text: str = ""
+    text: str = ""
+    """The user's last message."""
+    alternatives: tuple[str, ...] = ()
+    """Accepted besides `expected`."""
+    others: frozenset[Words] = frozenset()
+    """The short answers of the dataset."""
+
+    def judge(self, reply: str) -> Verdict:
+        """Judge a model's reply, which may include reasoning."""
+        answer = final_part(reply, self.prompt_text)
+        return judge((self.expected, *self.alternatives), answer, self.text, self.others)
 
     def accepts(self, answer: str) -> bool:
-        return is_right(self.expected, answer, self.prompt_text)
+        return self.judge(answer) == "right"
 
 
 def shuffled(sequences: Sequences) -> Sequences:
@@ -53,14 +74,45 @@ def questions_in(
     corpus: Corpus, sequences: Sequences, tokenizer: Tokenizer, chat: ChatFormat
 ) -> Iterator[Question]:
     """Yield a question for each of these conversations, unless its answer has no text."""
+    codec = with_markers(TokenCodec(tokenizer, 0))
+
+    def reply_of(tokens: Sequence[int]) -> str:
+        return reply_text(codec, tokens).removesuffix(chat.stop)
+
+    others = frozenset(words_of(final_part(reply_of(each))) for each in _short_answers(corpus))
     for sequence in sequences:
-        tokens = corpus.read(sequence)
-        end = start = 1 + max(index for index, token in enumerate(tokens) if token >= 0)
-        while start > 1 and tokens[start - 1] >= 0:
-            start -= 1
-        expected = tokenizer.decode(tokens[start:end]).removesuffix(chat.stop).strip()
-        if final_part(expected):
-            prompt = [max(token, ~token) for token in tokens[:start]]
-            limit = max(_TOKENS_MIN, 2 * (end - start))
-            text = tokenizer.decode(prompt, skip_special_tokens=False)
-            yield Question(prompt, expected, limit, int(sequence["start"]), text)
+        prompt, answer = _last_turn(corpus, sequence)
+        text = tokenizer.decode(prompt, skip_special_tokens=False)
+        if expected := final_part(reply_of(answer), text):
+            yield Question(
+                prompt,
+                expected,
+                tokens_max=max(_TOKENS_MIN, 2 * len(answer)),
+                start=int(sequence["start"]),
+                prompt_text=text,
+                text=last_question(text, chat).strip(),
+                alternatives=corpus.alternatives.get(int(sequence["key"]), ()),
+                others=others,
+            )
+
+
+def reply_text(codec: Codec, tokens: Iterable[int]) -> str:
+    """Decode a whole reply, with the markers that the codec shows."""
+    decoder = codec.decoder(())
+    return "".join(map(decoder.step, tokens)) + decoder.flush()
+
+
+def _short_answers(corpus: Corpus) -> set[tuple[int, ...]]:
+    answers = set()
+    for split in (corpus.training, corpus.validation):
+        rows = split[random.Random(0).sample(range(len(split)), min(len(split), _OTHER_ROWS))]
+        answers |= {tuple(_last_turn(corpus, row)[1]) for row in rows[~rows["is_text"]]}
+    return {answer for answer in answers if len(answer) <= _OTHER_TOKENS_MAX}
+
+
+def _last_turn(corpus: Corpus, sequence: np.void) -> tuple[list[int], list[int]]:
+    """Return the tokens before the last answer, and those of the answer."""
+    tokens = np.array(corpus.read(sequence))
+    end = 1 + np.flatnonzero(tokens >= 0)[-1]
+    start = 1 + np.flatnonzero(tokens[:end] < 0).max(initial=0)
+    return np.maximum(tokens, ~tokens)[:start].tolist(), tokens[start:end].tolist()

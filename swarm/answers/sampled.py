@@ -52,7 +52,7 @@ def sampled_answers(
     ]
     waiting = [row for rows in itertools.zip_longest(*columns) for row in rows if row]
     asked = Counter[int]()
-    right = Counter[int]()
+    verdicts = Counter[tuple[int, str]]()
     count = _FIRST_ROWS
     while waiting and count > 0 and (began_s := time.monotonic()) < deadline_s:
         chosen = waiting[:count]
@@ -62,12 +62,14 @@ def sampled_answers(
             break
         for split, question in chosen:
             asked[split] += 1
-            right[split] += question.accepts(answers[question.start])
+            verdicts[split, question.judge(answers[question.start])] += 1
         now_s = time.monotonic()
         fitting = _MARGIN * (deadline_s - now_s) * len(chosen) / max(1e-6, now_s - began_s)
         count = min(8 * count, int(fitting))
     taught, held_out = (
-        Score(asked[index], right[index], len(rows)) if asked[index] else None
+        Score(asked[index], verdicts[index, "right"], len(rows), verdicts[index, "undecided"])
+        if asked[index]
+        else None
         for index, rows in enumerate(splits)
     )
     return Answers(step, taught, held_out) if asked else None

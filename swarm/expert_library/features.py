@@ -13,7 +13,6 @@ from murmura.swarm.answers.questions import questions_in, shuffled
 from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface.text_model import TokenTextModel
-from murmura.swarm.learner.preview import last_question
 
 PROMPT_TOKENS: Final = 64
 """The router reads this much of a prompt's start."""
@@ -58,7 +57,7 @@ def key_prompts(model: TokenTextModel, corpus: Corpus) -> list[list[int]]:
     prompts = []
     if (chat := model.chat) is not None:
         questions = questions_in(corpus, sample[~sample["is_text"]], model.tokenizer, chat)
-        prompts = [tokens_of(model, last_question(q.prompt_text, chat)) for q in questions]
+        prompts = [tokens_of(model, q.text) for q in questions]
     for passage in sample[sample["is_text"]]:
         tokens = [token for token in corpus.read(passage) if token >= 0]
         starts = range(0, len(tokens), PROMPT_TOKENS)[: _KEY_PROMPTS // len(sample)]

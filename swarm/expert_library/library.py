@@ -23,7 +23,6 @@ from murmura.swarm.huggingface.language_model import CachedSession
 from murmura.swarm.huggingface.text_model import TokenTextModel
 from murmura.swarm.inference.model import LanguageModel, RequestError
 from murmura.swarm.inference.source import Source
-from murmura.swarm.learner.preview import last_question
 
 _QUESTIONS_MAX: Final = 4
 """A follow-up that fits no expert is routed by the questions before it, up to this many in all."""
@@ -80,8 +79,7 @@ class Library:
 
     def choose_for_question(self, question: Question) -> Expert:
         """Like `choose`, for a conversation of a corpus."""
-        assert self.model.chat is not None
-        return self.choose(question.prompt, [last_question(question.prompt_text, self.model.chat)])
+        return self.choose(question.prompt, [question.text])
 
     def choose_for_passage(self, stored: Sequence[int]) -> Expert:
         """Like `choose`, for a passage of a corpus, which has `~t` for tokens that are not learned."""

@@ -10,7 +10,7 @@ from murmura.swarm.data.chat import probes
 from murmura.swarm.data.chat.adapt import END_THINK, THINK
 from murmura.swarm.data.chat.errors import UnsupportedError
 from murmura.swarm.data.examples.example import ToolCall
-from murmura.swarm.inference.model import LanguageModel, Renderer
+from murmura.swarm.inference.model import Codec, LanguageModel, Renderer
 from murmura.swarm.inference.tool_calls import SYNTAXES, CallSyntax
 
 
@@ -54,10 +54,15 @@ def for_replies(model: LanguageModel) -> LanguageModel:
     if model.render is None:
         return model
     syntax = call_syntax(model.render)
+    return replace(model, codec=with_markers(model.codec, syntax), calls=syntax)
+
+
+def with_markers(codec: Codec, syntax: CallSyntax | None = None) -> Codec:
+    """Return a codec whose decoders keep the markers that a `ReplyParser` needs."""
     markups: list[Sequence[str]] = [(block.opener, block.closer, *_BETWEEN) for block in _BLOCKS]
     if syntax:
         markups.append(["".join((*syntax.openers, syntax.markup))])
-    return replace(model, codec=model.codec.showing(markups), calls=syntax)
+    return codec.showing(markups)
 
 
 def call_syntax(render: Renderer) -> CallSyntax | None:

@@ -10,8 +10,7 @@ from torch import nn
 
 from murmura.protocols.run import RunSpec, TurnsSpec
 from murmura.protocols.run.chat import ChatFormat
-from murmura.swarm.data.chat.render import render_prompt
-from murmura.swarm.data.examples.example import Message
+from murmura.swarm.data.chat.render import last_question
 from murmura.swarm.data.legacy.chats import question_in
 from murmura.swarm.data.sequences import RunText
 from murmura.swarm.kinds.models.registry import model_kind
@@ -54,12 +53,3 @@ def prompt_of(run: RunSpec, text: RunText, tokenizer: Tokenizer | None = None) -
 def _first_prompt(tokens: Sequence[int]) -> list[int]:
     after_answer = itertools.dropwhile(lambda token: token >= 0, tokens)
     return [~token for token in itertools.takewhile(lambda token: token < 0, after_answer)]
-
-
-def last_question(prompt: str, chat: ChatFormat) -> str:
-    """Remove the markup around the last user message of a rendered prompt."""
-    before, _, after = render_prompt(chat, [Message("user", "\0")]).partition("\0")
-    prompt = prompt.rstrip().removesuffix(after.rstrip())
-    # A system message or earlier turns may replace the start of `before`.
-    marker = next((before[at:] for at in range(len(before)) if before[at:] in prompt), "")
-    return prompt.rpartition(marker)[2] if marker.strip() else prompt

@@ -88,8 +88,8 @@ def test_status_has_the_score_and_both_samples_but_no_advice_against_the_facts(t
     _, status = taught
     assert status["answers"] == {
         "step": 50,
-        "taught": {"asked": 6, "right": 6, "rows": 6},
-        "held_out": {"asked": 1, "right": 0, "rows": 1},
+        "taught": {"asked": 6, "right": 6, "rows": 6, "undecided": 0},
+        "held_out": {"asked": 1, "right": 0, "rows": 1, "undecided": 0},
     }
     assert (status["sample"]["prompt"], status["taught_sample"]["prompt"]) == ("q?", "u?")
     assert (status["held_out_loss"], status["best_step"], status["warnings"]) == (None, None, [])
@@ -230,7 +230,9 @@ def test_two_members_learn_the_facts_and_show_their_score(tmp_path, kind, murmur
 
     play(tmp_path, script)
     for status, rows in zip(statuses, parts, strict=True):
-        assert status["answers"]["taught"] == dict.fromkeys(("asked", "right", "rows"), len(rows))
+        assert status["answers"]["taught"] == dict.fromkeys(
+            ("asked", "right", "rows"), len(rows)
+        ) | {"undecided": 0}
         assert (status["answers"]["held_out"], status["held_out_loss"]) == (None, None)
     if kind == "collective":
         result = murmura("eval", files[1], "--json", state=tmp_path / "one")

@@ -287,7 +287,7 @@ function showFigures(status, section) {
 function showAnswers(answers) {
   byId("answers").hidden = !answers;
   if (!answers) return;
-  const score = ({ asked, right, rows }) => `${figure(right)} of ${figure(asked)} right${asked < rows ? ` (a sample of ${figure(rows)})` : ""}`;
+  const score = ({ asked, right, rows, undecided }) => `${figure(right)} of ${figure(asked)} right${undecided ? `, ${figure(undecided)} undecided` : ""}${asked < rows ? ` (a sample of ${figure(rows)})` : ""}`;
   list(byId("scores"), [["taught rows", answers.taught && score(answers.taught)], ["held-out rows", answers.held_out && score(answers.held_out)]]);
 }
 

@@ -129,6 +129,15 @@ def join(chat: ChatFormat, slots: Sequence[Slot]) -> tuple[str, Spans]:
     }
 
 
+def last_question(prompt: str, chat: ChatFormat) -> str:
+    """Remove the markup around the last user message of a rendered prompt."""
+    before, _, after = render_prompt(chat, [Message("user", "\0")]).partition("\0")
+    prompt = prompt.rstrip().removesuffix(after.rstrip())
+    # A system message or earlier turns may replace the start of `before`.
+    marker = next((before[at:] for at in range(len(before)) if before[at:] in prompt), "")
+    return prompt.rpartition(marker)[2] if marker.strip() else prompt
+
+
 def _feature(chat: ChatFormat, before: Slot, after: Slot) -> str:
     """Name what a format cannot write if it has no separator between these slots."""
     match before.kind, after.kind:

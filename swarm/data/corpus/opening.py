@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import io
+import json
 import tempfile
 from contextlib import suppress
 from pathlib import Path
@@ -15,9 +16,9 @@ from murmura.swarm.data.corpus.encoding import Encoder
 from murmura.swarm.data.corpus.origins import Origins
 from murmura.swarm.data.corpus.source import run_records
 from murmura.swarm.data.corpus.split import Corpus, split_store
-from murmura.swarm.data.corpus.store import Store, StoreWriter
+from murmura.swarm.data.corpus.store import Alternatives, Store, StoreWriter
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.state.files import replacing
+from murmura.swarm.state.files import replacing, write_all
 
 _CACHE: Final = "tokens-examples-1"
 
@@ -65,23 +66,34 @@ def _open_store(
 ) -> Store:
     if kept_in is None or origins is not None:
         with tempfile.TemporaryFile() as temporary:
-            _tokenize(data, encoder, path, temporary, origins)
-            return Store(temporary, encoder.typecode)
+            alternatives = _tokenize(data, encoder, path, temporary, origins)
+            return Store(temporary, encoder.typecode, alternatives)
     cache = kept_in / name
+    answers = kept_in / f"{name}-answers"
     if not cache.exists():
         with replacing(cache) as raw:
             buffered = io.BufferedWriter(cast("io.RawIOBase", raw))
-            _tokenize(data, encoder, path, buffered)
+            alternatives = _tokenize(data, encoder, path, buffered)
             buffered.detach()
-        for stale in set(kept_in.glob(f"{_CACHE}*")) - {cache}:
+            if alternatives:
+                with replacing(answers) as beside:
+                    write_all(beside, json.dumps(alternatives).encode())
+        for stale in set(kept_in.glob(f"{_CACHE}*")) - {cache, answers}:
             stale.unlink()
     with cache.open("rb") as file:
-        return Store(file, encoder.typecode)
+        return Store(file, encoder.typecode, _read_alternatives(answers))
+
+
+def _read_alternatives(path: Path) -> Alternatives:
+    try:
+        return {int(key): tuple(texts) for key, texts in json.loads(path.read_bytes()).items()}
+    except (FileNotFoundError, ValueError):
+        return {}
 
 
 def _tokenize(
     data: ExamplesSpec, encoder: Encoder, path: str, file: IO[bytes], origins: Origins | None = None
-) -> None:
+) -> Alternatives:
     writer = StoreWriter(file, origins)
     skip = set(data.skip)
     for index, record in enumerate(run_records(data, path)):
@@ -94,3 +106,4 @@ def _tokenize(
             " the same versions of transformers and tokenizers, or remove data.tokens_sha256 if you"
             " edited the model or the chat format"
         )
+    return writer.alternatives

@@ -105,7 +105,7 @@ def tokenize_files(
             else:
                 writer.add(record, checker.encode(index, record))
         writer.finish()
-        return Store(file, encoder.typecode)
+        return Store(file, encoder.typecode, writer.alternatives)
 
 
 def _split(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import itertools
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final, TypeAlias
 
 import numpy as np
@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 from murmura.protocols.run.data import SplitSpec
 from murmura.swarm.data.corpus.order import permutation, sample_at
 from murmura.swarm.data.corpus.samplers import ExampleSampler, WindowSampler
-from murmura.swarm.data.corpus.store import Entry, Store, key_of
+from murmura.swarm.data.corpus.store import Alternatives, Entry, Store, key_of
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.sequences import Batching, Sampler
 from murmura.swarm.data.source import RunData
@@ -49,6 +49,7 @@ class Corpus:
     """Sequences that are left out because they would be in both splits."""
     report: tuple[str, ...] = ()
     """For a member's own data: the files and rows that were used and skipped."""
+    alternatives: Alternatives = field(default_factory=dict)
 
     @property
     def is_bytes(self) -> bool:
@@ -142,7 +143,15 @@ def split_store(
         training = training[~np.isin(training["key"], validation["key"])]
     validation = validation[permutation(len(validation), f"{seed}:validation")]
     duplicates = len(sequences) - len(training) - len(validation)
-    return Corpus(store.tokens, start, training, validation, given, duplicates)
+    return Corpus(
+        store.tokens,
+        start,
+        training,
+        validation,
+        given,
+        duplicates,
+        alternatives=store.alternatives,
+    )
 
 
 def validation_share(sequences: int, usual: float = 0.05) -> float:

@@ -11,7 +11,7 @@ import mmap
 import struct
 from array import array
 from collections.abc import Iterator, Sequence
-from typing import IO, Final, NamedTuple
+from typing import IO, Final, NamedTuple, TypeAlias
 
 from murmura.swarm.data.corpus.origins import Origins
 from murmura.swarm.data.errors import DataError
@@ -19,6 +19,9 @@ from murmura.swarm.data.examples.example import Conversation, Passage, Record
 
 _ENTRY: Final = struct.Struct("<qqq??")
 _COUNT: Final = struct.Struct("<q")
+
+Alternatives: TypeAlias = dict[int, tuple[str, ...]]
+"""Further accepted answers, by `Entry.key`. They are not in the file, whose hash a run pins."""
 
 
 class Entry(NamedTuple):
@@ -37,6 +40,7 @@ def key_of(content: bytes | memoryview) -> int:
 
 class StoreWriter:
     def __init__(self, file: IO[bytes], origins: Origins | None = None) -> None:
+        self.alternatives: Alternatives = {}
         self._file = file
         self._origins = origins
         self._digest = hashlib.sha256()
@@ -47,6 +51,8 @@ class StoreWriter:
         """Append the token sequences of one record. The passages of a document form one entry."""
         example = record.example
         key = 0 if isinstance(example, Passage) else _conversation_key(example)
+        if record.alternatives:
+            self.alternatives[key] = record.alternatives
         if self._origins is not None and sequences:
             self._origins.add(self._end, record.source)
         for tokens in sequences:
@@ -73,7 +79,10 @@ class StoreWriter:
 class Store:
     """A finished file. The mapping stays valid after the file is closed. Raises DataError."""
 
-    def __init__(self, file: IO[bytes], typecode: str) -> None:
+    def __init__(
+        self, file: IO[bytes], typecode: str, alternatives: Alternatives | None = None
+    ) -> None:
+        self.alternatives = alternatives or {}
         try:
             view = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
             (count,) = _COUNT.unpack(view[-_COUNT.size :])

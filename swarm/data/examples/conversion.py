@@ -29,6 +29,7 @@ class Conversion:
         self._layout = layout
         self.uses: dict[str, str] = {}
         self.notes: list[str] = []
+        self.alternatives: tuple[str, ...] = ()
 
     def examples(self) -> list[Example]:
         """Return one conversation, or the passages of one text. Raises RowError."""
@@ -156,6 +157,8 @@ class Conversion:
         elif (answers := _alternatives(value)) is not None:
             if any(answer != answers[0] for answer in answers):
                 self.notes.append("first of several answers used")
+                others = (text_of(answer).strip() for answer in answers if answer != answers[0])
+                self.alternatives = tuple(dict.fromkeys(filter(None, others)))
             value = answers[0] if answers else None
         reasoning = text_of(self._take(layout.reasoning, "reasoning"))
         return Message("assistant", text_of(value), reasoning=reasoning)

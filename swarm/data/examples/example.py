@@ -64,3 +64,5 @@ class Record:
     """The dataset assigns it to its validation split."""
     source: str = ""
     """For messages, such as `faq.csv, line 3`. Never hashed or sent."""
+    alternatives: tuple[str, ...] = ()
+    """Further accepted answers, for scoring. Never hashed or sent."""

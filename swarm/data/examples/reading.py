@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing
+from dataclasses import replace
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -221,6 +222,8 @@ class _Reader:
             # The round trip ensures that peers accept every record.
             lines = [line_of(Record(example, validation)) for example in conversion.examples()]
             records = [parse_line(line, source) for line in lines]
+            if conversion.alternatives:
+                records = [replace(r, alternatives=conversion.alternatives) for r in records]
         except RowError as error:
             return self._skipped(str(error), source)
         except UnicodeEncodeError:

@@ -9,10 +9,13 @@ import torch
 from murmura.protocols.answers import Score
 from murmura.swarm.answers import sampled
 from murmura.swarm.answers.asking import ask_in_turn, ask_together, batches_of
-from murmura.swarm.answers.questions import Question, conversations, questions_in
+from murmura.swarm.answers.questions import Question, conversations, questions_in, reply_text
+from murmura.swarm.huggingface.codec import TokenCodec
 from murmura.swarm.huggingface.network import build_whole
 from murmura.swarm.huggingface.text_model import writer_of
+from murmura.swarm.inference.replies import with_markers
 from murmura.swarm.kinds.opening import open_text
+from murmura.swarm.tokenizers.loading import load_tokenizer
 from tests.swarm.data.corpus.runs import faq, new, write_rows
 from tests.swarm.huggingface.folders import make_folder, transformers
 
@@ -37,6 +40,30 @@ def test_a_conversation_is_asked_once_for_its_last_answer(tmp_path):
     assert "First." in prompt
     assert "Two?" in prompt
     assert "Second" not in prompt
+
+
+def test_a_question_knows_its_accepted_answers_and_the_other_labels_also_from_the_cache(tmp_path):
+    answers = (["spam", "junk"], ["not spam"])
+    rows = [{"question": f"Mail {n}?", "answer": answers[n % 2]} for n in range(8)]
+    _, model = opened(tmp_path, rows)
+    run = new(tmp_path / "faq.jsonl", model.folder, teach="facts")
+    open_text(run, kept_in=tmp_path)
+    (tmp_path / "faq.jsonl").unlink()
+    question = questions_of(open_text(run, kept_in=tmp_path), model)[0]
+    verdicts = map(question.judge, ("spam", "junk", "not spam", "hardly spam"))
+    assert list(verdicts) == ["right", "right", "wrong", "undecided"]
+
+
+def test_markers_of_reasoning_survive_decoding_although_they_are_special(tmp_path):
+    tokenizer = load_tokenizer(make_folder(tmp_path / "model")).backend_tokenizer
+    tokenizer = type(tokenizer).from_str(tokenizer.to_str())
+    tokenizer.add_special_tokens(["[THINK]", "[/THINK]"])
+    tokens = tokenizer.encode("[THINK]Ghent?[/THINK]Porto").ids
+    reply = reply_text(with_markers(TokenCodec(tokenizer, 0)), tokens)
+    assert [Question([0], city, 9, 0).judge(reply) for city in ("Porto", "Ghent")] == [
+        "right",
+        "wrong",
+    ]
 
 
 @pytest.mark.parametrize("penalty", [1.0, 1.3])
