@@ -182,10 +182,13 @@ def check_full_disk(team):
 
 def check_stop_and_resume(team):
     steps = [member.step() for member in team.members]
+    for member, step in zip(team.members, steps, strict=True):
+        member.until_past(step)  # until it ends, an average may show the step that it will reach
     team.stop()
     others = [word for member in team.members[1:] for word in ("--also", member.state_dir)]
     team.export("stopped", *others if team.has(Feature.SPLIT_MODEL) else ())
-    for member in team.members:
+    for member, step in zip(team.members, steps, strict=True):
+        assert member.stored_step() >= step
         member.start()
     for member, step in zip(team.members, steps, strict=True):
         assert member.step() >= step
