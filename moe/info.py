@@ -49,7 +49,8 @@ def check_data(run: RunSpec, path: str) -> str:
 def waits_for(section: Mapping[str, Any]) -> str:
     """Describe what a draining node waits for."""
     hosted = section.get("experts_hosted")
-    return f"{hosted} experts are still to be handed over" if hosted else ""
+    fate = "stored" if section.get("peers") == 1 else "handed over"
+    return f"{hosted} experts are still to be {fate}" if hosted else ""
 
 
 def _percentiles(what: str, text: str) -> tuple[Metric, ...]:

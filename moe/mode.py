@@ -61,6 +61,8 @@ from murmura.swarm.whole_model.setup import initial_state, open_device
 _BEGIN_S: Final = 60.0
 """The wait for all experts, after which a node trains without the missing ones."""
 _LOOK_S: Final = 0.2
+_MOVE_S: Final = 30.0
+"""An export waits this long for experts that are moving to another host."""
 _ACTIVATIONS_SHARE: Final = 1 / 3
 """Of the spare memory, most of which experts may take."""
 _CAPACITY_MAX: Final = 1 << 20
@@ -315,7 +317,10 @@ class MoeMode:
 
     async def _wait_for_experts(self) -> None:
         """Only the byte model can train without some experts, and a full grid is better."""
-        with trio.move_on_after(math.inf if self._model.has_tokenizer else _BEGIN_S):
+        await self._wait_for_hosts(math.inf if self._model.has_tokenizer else _BEGIN_S)
+
+    async def _wait_for_hosts(self, timeout_s: float) -> None:
+        with trio.move_on_after(timeout_s):
             while self._unhosted:  # noqa: ASYNC110 - the view tells nobody
                 await trio.sleep(_LOOK_S)
 
@@ -534,7 +539,10 @@ class MoeMode:
         if not (self._trunk.local.has_data or gossip.finished):
             raise ExportRefusedError("this node is still fetching the final model")
         if self._model.has_tokenizer and self._unhosted:  # the trunk's thread may wait for them
-            raise ExportRefusedError(f"this node is waiting for {self._missing_experts()}")
+            peer.search.refresh()
+            await self._wait_for_hosts(_MOVE_S)
+            if self._unhosted:
+                raise ExportRefusedError(f"this node is waiting for {self._missing_experts()}")
         assert self._resources is not None
         export = Export(self._context, self._resources, peer, placing, gossip, models)
         return await export.write(

@@ -93,11 +93,10 @@ def stored_model(run: RunSpec, checkpoints: Sequence[Checkpoint]) -> StoredModel
 
 
 def step_facts(versions: Sequence[int]) -> dict[str, int]:
-    """Return what an export says about its experts' steps."""
-    return {
-        "expert_steps_min": min(versions, default=0),
-        "expert_steps_max": max(versions, default=0),
-    }
+    """Return what an export says about its experts' steps: nothing until they are known."""
+    if not versions:
+        return {}
+    return {"expert_steps_min": min(versions), "expert_steps_max": max(versions)}
 
 
 def assemble_parts(run: RunSpec, parts: Mapping[str, Checkpoint]) -> Mapping[str, Tensor]:

@@ -4,8 +4,10 @@ import math
 
 import pytest
 import torch
+import trio
 from safetensors.torch import load_file
 
+from murmura.moe.mode import MoeMode
 from murmura.swarm.huggingface.causal_lm import CausalLm
 from murmura.swarm.learner.task import open_task
 from tests.contract.runs import command
@@ -95,5 +97,19 @@ def test_nodes_may_only_host_or_only_train(tmp_path, write_run):
         assert trainer.status()["experts_hosted"] == 0
         assert host.status()["experts_hosted"] > 0
         assert (await trainer.export(tmp_path / "live", {}))["expert_steps_max"] > 0
+
+    play(tmp_path, script)
+
+
+def test_an_export_waits_for_experts_that_are_moving(tmp_path, monkeypatch):
+    published_run(tmp_path, "--members", 3, "--tokens", 1500)
+
+    async def script(world):
+        service, *_ = await start_all(world)
+        await until(service, finished)
+        moved_s = trio.current_time() + 1.0
+        unhosted = property(lambda _: int(trio.current_time() < moved_s))
+        monkeypatch.setattr(MoeMode, "_unhosted", unhosted)
+        assert (await service.export(tmp_path / "live", {}))["expert_steps_max"] > 0
 
     play(tmp_path, script)
