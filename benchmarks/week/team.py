@@ -68,8 +68,7 @@ class _Observer(Observer):
         self.note("groups_checked")
         if furthest.version < step:
             self.fail("silent_losses", f"{furthest} has gone back from step {step}")
-        has_resumed = furthest.mode._loaded_step > 0  # a founder offers nothing before it pushes
-        if has_resumed and any(v.mode._peer and not v.version for v in group):
+        if step and any(v.mode._peer and not v.version for v in group):
             self.fail("silent_stalls", f"a member has not received the model of {furthest}")
 
     def have_stored_it(self) -> bool:

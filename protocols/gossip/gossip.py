@@ -506,7 +506,8 @@ class Gossip:
                 if self._ready(part):
                     return self._average(part)
         is_due = self._since_snapshot >= self._spec.batches and self._pushes.has_room(now_s)
-        if is_due or (self.finished and self._since_snapshot):
+        is_wanted = self.team is not None and self.team.has_newcomer and not self._has_snapshot
+        if is_due or (self._since_snapshot and (self.finished or is_wanted)):
             self._since_snapshot = 0
             return TakeSnapshot(self._sequence + 1)
         if self.finished or self.divergence.halted:

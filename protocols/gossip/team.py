@@ -116,6 +116,11 @@ class Team:
         """A peer that only loaded or fetched a finished model must keep it as it is."""
         return self._has_trained and not self.agreement.root and self._accepted is None
 
+    @property
+    def has_newcomer(self) -> bool:
+        """Whether a neighbour may be waiting for a first model: until then, it does not report."""
+        return not self._neighbourhood.current.keys() <= self.roster.live.keys()
+
     def _skip_to(self, step: int) -> None:
         self.work.skip_to(step * self.work.per_step)
 

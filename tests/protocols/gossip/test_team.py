@@ -17,7 +17,7 @@ from murmura.protocols.gossip.roster import Roster
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.gossip.tally import Tally
 from murmura.protocols.schema import SchemaError
-from tests.protocols.gossip.peers import peer
+from tests.protocols.gossip.peers import Driven, peer
 
 OWN, SECOND, THIRD = sorted(map(peer, range(3)))
 TOTAL = 1000
@@ -117,6 +117,16 @@ def test_no_reports_of_one_member_replace_the_work_of_others(reports):
     for report in reports:
         core.handle(Received(1.0, THIRD, decode_message_untrusted(encode_message(report))))
     assert core.team.step <= 2
+
+
+def test_a_newcomer_need_not_wait_for_the_first_regular_push():
+    founder = Driven(GossipSpec(one_model=True, batches=100), others=0, steps=1000)
+    founder.cycle()
+    assert founder.core.offer is None
+    founder.feed(ContactsFound(0.0, (peer(1),)))
+    for _ in range(3):
+        founder.cycle()
+        assert founder.core.offer.sequence == 1
 
 
 def test_a_recipe_needs_one_model():
