@@ -122,7 +122,10 @@ class Fitter:
             say(f"Memory: {self._shortfall(wanted)}, so the run uses {chosen.flags}")
             say(f"  Otherwise, {self._alternatives(wanted, besides=chosen)}")
         run = self.run_of(chosen)
-        for part, machine in zip(forecasts(run), itertools.cycle(self.machines)):
+        parts = forecasts(run)
+        if parts and parts[0].stage is None:  # any further parts are held beside the first
+            parts = parts[:1]
+        for part, machine in zip(parts, itertools.cycle(self.machines)):
             say(f"Memory: {part.name} {describe_need(run, part, machine)}")
         return chosen
 

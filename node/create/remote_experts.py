@@ -27,6 +27,8 @@ _STATE_BYTES: Final = 12
 """Per parameter of a backup: the weight and two moments."""
 _BACKUP_BYTES_PER_S: Final = 2e6
 """Each host's share of the network and of its keepers' disks."""
+_BACKUP_SHARE: Final = 0.1
+"""The most that backups take of a stated upload."""
 
 
 def check_experts(model: HuggingFaceSpec) -> None:
@@ -103,7 +105,8 @@ def with_hosts(draft: Draft, choices: Choices, say: Callable[[str], None]) -> Dr
     )
     if nodes == needed > 1:
         say("Warning: no member is spare, so training pauses whenever one is away")
-    backup_s = _STATE_BYTES * expert.parameters * count / nodes / _BACKUP_BYTES_PER_S
+    bytes_per_s = min(_BACKUP_BYTES_PER_S, _BACKUP_SHARE * (choices.upload or math.inf))
+    backup_s = _STATE_BYTES * expert.parameters * count / nodes / bytes_per_s
     every = Commented(
         two_digits(min(3600.0, max(15.0, backup_s))),
         "a failed host's experts lose this much training",

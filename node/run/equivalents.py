@@ -28,8 +28,10 @@ def in_other_modes(run: RunSpec, nodes: int = _STAGES) -> Iterator[RunSpec | str
         if mode == run.mode or info.load is None or table is None:
             continue
         changed = {"mode": mode, mode: table}
-        if mode == "pipeline" and run.model.has_tokenizer:
-            changed |= _for_stages(run.model.require(HuggingFaceSpec), plain["model"])
+        if mode == "pipeline":
+            changed["training"] = plain["training"] | _whole_microbatches(run, table)
+            if run.model.has_tokenizer:
+                changed |= _for_stages(run.model.require(HuggingFaceSpec), plain["model"])
         try:
             yield run_from_plain(plain | changed)
         except SchemaError as error:
@@ -39,6 +41,19 @@ def in_other_modes(run: RunSpec, nodes: int = _STAGES) -> Iterator[RunSpec | str
 def loses_experts(run: RunSpec) -> bool:
     """Tell whether the equivalents train a dense model in place of the run's mixture."""
     return run.mode == "moe" and not run.model.has_tokenizer
+
+
+def caveats(run: RunSpec) -> Iterator[str]:
+    """Yield what a reader should know about the equivalents."""
+    if loses_experts(run):
+        yield "The other modes would train the byte model without experts."
+    elif run.mode != "moe" and _moe_table(run, ""):
+        yield "Mode moe takes only models of type qwen3_moe."
+
+
+def _whole_microbatches(run: RunSpec, pipeline: dict[str, Any]) -> dict[str, int]:
+    sequences = run.training.batch // pipeline["microbatches"]
+    return {"evaluation_samples": max(1, run.training.evaluation_samples // sequences) * sequences}
 
 
 def _for_stages(model: HuggingFaceSpec, table: dict[str, Any]) -> dict[str, Any]:

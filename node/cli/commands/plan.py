@@ -14,7 +14,7 @@ from click.core import ParameterSource
 from murmura.node import exit_codes
 from murmura.node.cli.options import FiniteRange, LargeCount, MemorySize, json_option, print_json
 from murmura.node.errors import ConfigError
-from murmura.node.run.equivalents import loses_experts
+from murmura.node.run.equivalents import caveats
 from murmura.node.run.forecast import Machine
 from murmura.node.run.plan import Plan, recommended
 from murmura.protocols.run.traits import Feature, traits_of
@@ -207,8 +207,7 @@ def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterato
             yield "`murmura new PATH --memory SIZE` chooses settings that fit."
         if row.join_seconds is not None and row.mode == run.mode and not planned.scaling:
             yield f"A further machine joins in about {duration(row.join_seconds)}."
-    if loses_experts(run):
-        yield "The other modes would train the byte model without experts."
+    yield from caveats(run)
     yield from (f"Not compared with the mode {reason}" for reason in planned.impossible)
     yield from _recommendation(planned, run)
     if planned.scaling:
@@ -233,6 +232,9 @@ def _recommendation(planned: Planned, run: RunSpec) -> Iterator[str]:
     yield f"Recommended mode: {best.mode}" + (
         ", which this run uses." if best.mode == run.mode else f" (this run: {run.mode})."
     )
+    if any(row.gain > best.gain and row.fits is not False for row in planned.plans):
+        reason = "needs no change" if best.mode == run.mode else "sends less"
+        yield f"It is about as fast as the fastest mode, and {reason}."
     is_split = run.traits.has(Feature.SPLIT_MODEL)
     if best.fits is None and is_split and not traits_of(best.mode).has(Feature.SPLIT_MODEL):
         yield "That needs the whole model on every machine; --memory SIZE checks whether it fits."

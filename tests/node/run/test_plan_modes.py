@@ -1,6 +1,7 @@
 """Forecasts of gossip teams and remote experts, and the advice of `murmura new` that follows."""
 
 import json
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -60,6 +61,13 @@ def test_remote_experts_suit_a_lab_and_not_homes(run_file, capsys):
 
 def test_a_mixture_in_another_mode_is_compared_with_remote_experts(runs):
     assert "moe" in [run.mode for run in in_other_modes(runs["collective"])]
+
+
+@pytest.mark.parametrize("samples", [1, 33])
+def test_any_validation_size_has_an_equivalent_pipeline(runs, samples):
+    training = replace(runs["moe"].training, batch=64, evaluation_samples=samples)
+    others = in_other_modes(replace(runs["moe"], training=training))
+    assert "pipeline" in [run.mode for run in others]
 
 
 def test_a_row_goes_once_to_a_host_that_has_any_of_its_experts(runs):
