@@ -10,10 +10,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks.memory import math_kernel
 from benchmarks.memory.baseline import measure_peft
 from benchmarks.memory.daemons import CONTEXT, Case, measure
 from benchmarks.memory.pipeline import measure_lora, measure_replicas
-from benchmarks.memory.random_model import LLAMA_8B, MINIMAL, write_random_model
+from benchmarks.memory.random_model import LLAMA_8B, LONG_CONTEXT, MINIMAL, write_random_model
+from benchmarks.memory.serving import measure_prompts, measure_tuned
 from benchmarks.memory.watching import GB
 from murmura.node.create.hub import model_on_disk
 from murmura.node.host.limits import processor
@@ -27,9 +29,15 @@ BOUNDS: Final = {
     "liveness_failures": 0,
     "pipeline_peak_gb": 3.0,
     "qlora_8b_peak_gb": 9.0,
+    "serve_peak_ratio": 1.0,
+    "serve_texts_differing": 0,
+    "prompt_memory_growth": 5.0,
+    "long_context_forecast_error": 0.2,
 }
 _DEFAULT_PARTS: Final = ("full", "lora", "qlora", "peft")
-_PARTS: Final = (*_DEFAULT_PARTS, "qlora_8b", "replicas", "pipeline")
+_SERVING_PARTS: Final = ("prompt", "long_context", "serve")
+_PARTS: Final = (*_DEFAULT_PARTS, *_SERVING_PARTS, "qlora_8b", "replicas", "pipeline")
+_LARGE_PARTS: Final = ("lora", "qlora", "peft", "pipeline", "serve")
 _SMALL: Final = "HuggingFaceTB/SmolLM2-135M"
 _LARGE: Final = "HuggingFaceTB/SmolLM2-1.7B"
 
@@ -43,11 +51,13 @@ def main() -> int:
         action="store_true",
         help="also pipelines and an 8B model, which needs 17 GB of disk",
     )
+    add("--serving", action="store_true", help="measure `murmura serve` and long contexts instead")
     add("--part", action="append", choices=_PARTS, help="run only this part; may be repeated")
     add("--threads", type=int, default=usable_cores())
     options = parser.parse_args()
     rows = {}
-    for part in options.part or (_PARTS if options.all else _DEFAULT_PARTS):
+    parts = _SERVING_PARTS if options.serving else _DEFAULT_PARTS
+    for part in options.part or (_PARTS if options.all else parts):
         with tempfile.TemporaryDirectory() as folder:
             rows[part] = _measure(part, Path(folder), options.threads)
         print(f"{part}: {rows[part]}", file=sys.stderr)
@@ -67,7 +77,7 @@ def summarize(rows: dict[str, dict[str, Any]]) -> dict[str, Any]:
 
 
 def _measure(part: str, folder: Path, threads: int) -> dict[str, Any]:
-    model = Path(model_on_disk(_SMALL if part in ("full", "qlora_8b", "replicas") else _LARGE))
+    model = Path(model_on_disk(_LARGE if part in _LARGE_PARTS else _SMALL))
     lora = Case(
         model=model,
         limit_gb=5.5,
@@ -88,6 +98,15 @@ def _measure(part: str, folder: Path, threads: int) -> dict[str, Any]:
                     qlora, model=model, limit_gb=9.0, stall_timeout_s=30.0, steps=1, evaluates=False
                 )
             )
+        case "serve":
+            return measure_tuned(qlora, folder)
+        case "prompt":
+            model = write_random_model(folder, LONG_CONTEXT, tokenizer=model)
+            return measure_prompts(model, threads)
+        case "long_context":
+            model = write_random_model(folder, LONG_CONTEXT, tokenizer=model)
+            case = replace(lora, model=model, limit_gb=3.0, stall_timeout_s=60.0, evaluates=False)
+            return measure(replace(case, steps=1, context=4096, command=math_kernel.COMMAND))
         case "replicas":
             return measure_replicas(model, folder)
         case "pipeline":

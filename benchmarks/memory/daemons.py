@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sysconfig
 import tempfile
+from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,7 +12,7 @@ from typing import Any, Final
 
 from benchmarks.memory.watching import GB, WatchedNode
 from benchmarks.real_models.nodes import write_run
-from murmura.node.control.local import stop_all
+from murmura.node.control.local import MURMURA, stop_all
 from murmura.node.run.file import read_run_file
 from murmura.node.run.forecast import Machine, forecasts, peak
 
@@ -33,9 +34,10 @@ class Case:
     """With more than one, the last daemon is restarted halfway."""
     context: int = CONTEXT
     evaluates: bool = True
+    command: Sequence[str] = MURMURA
 
 
-def measure(case: Case) -> dict[str, Any]:
+def measure(case: Case, export: Path | None = None) -> dict[str, Any]:
     """Raises RuntimeError if a phase did not take place."""
     with tempfile.TemporaryDirectory() as temporary, ExitStack() as stack:
         folder = Path(temporary)
@@ -47,7 +49,8 @@ def measure(case: Case) -> dict[str, Any]:
             flags += ["--memory-max-mb", str(int(case.limit_gb * GB) >> 20)]
             flags += ["--stall-timeout-s", str(case.stall_timeout_s)]
             flags += ["--join", lives[0].ask("invite")["invite"]] if index else []
-            lives.append(stack.enter_context(WatchedNode(folder / str(index), *flags)))
+            node = WatchedNode(folder / str(index), *flags, command=case.command)
+            lives.append(stack.enter_context(node))
             lives[-1].wait_ready(_WAIT_S)
             return lives[-1]
 
@@ -62,7 +65,9 @@ def measure(case: Case) -> dict[str, Any]:
         if case.steps > 1 and last["steps_trained"] >= case.steps:
             raise RuntimeError(f"the daemon did not resume: {nodes[-1].tail()}")
         merged = "rank" in case.options and case.evaluates
-        nodes[-1].ask("export", timeout_s=_WAIT_S, path=str(folder / "model"), merged=merged)
+        nodes[-1].ask(
+            "export", timeout_s=_WAIT_S, path=str(export or folder / "model"), merged=merged
+        )
         stop_all(nodes, _WAIT_S)
         run = read_run_file(file)
     (part,) = forecasts(run)

@@ -21,6 +21,15 @@ LLAMA_8B: Final = {
     "num_attention_heads": 32,
     "num_key_value_heads": 8,
 }
+LONG_CONTEXT: Final = {
+    "vocab_size": 49_152,
+    "hidden_size": 1024,
+    "intermediate_size": 2816,
+    "num_hidden_layers": 4,
+    "num_attention_heads": 16,
+    "num_key_value_heads": 4,
+    "max_position_embeddings": 16_384,
+}
 MINIMAL: Final = dict.fromkeys(LLAMA_8B, 1) | {"vocab_size": 49_152, "hidden_size": 2}
 _DRAWN: Final = 1_000_003
 """Values repeat after this many, because drawing billions takes minutes."""

@@ -7,16 +7,17 @@ import socket
 import threading
 import urllib.error
 import urllib.request
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from murmura.node.control.local import LocalNode
+from murmura.node.control.local import MURMURA, LocalNode
 
 GB: Final = 10**9
 _POLL_S: Final = 0.25
 _PROBE_S: Final = 5.0
-_OPENER: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+OPENER: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def peak_bytes(pid: int) -> int:
@@ -30,7 +31,7 @@ def peak_bytes(pid: int) -> int:
 class WatchedNode(LocalNode):
     """Its `peak_bytes` adds up the peaks of the daemon and its child processes."""
 
-    def __init__(self, state_dir: Path, *flags: str) -> None:
+    def __init__(self, state_dir: Path, *flags: str, command: Sequence[str] = MURMURA) -> None:
         with socket.create_server(("127.0.0.1", 0)) as unused:
             self._address = f"127.0.0.1:{unused.getsockname()[1]}"
         usual = (
@@ -43,7 +44,7 @@ class WatchedNode(LocalNode):
             "--http-listen",
             self._address,
         )
-        super().__init__(state_dir, *usual, *flags)
+        super().__init__(state_dir, *usual, *flags, command=command)
         self.peak_bytes = self.probes = self.failed_probes = 0
         self._closed = threading.Event()
         self._thread = threading.Thread(target=self._watch, daemon=True)
@@ -53,7 +54,7 @@ class WatchedNode(LocalNode):
         while not self._closed.wait(_POLL_S) and (pids := self.family()):
             self.peak_bytes = max(self.peak_bytes, sum(map(peak_bytes, pids)))
             try:
-                _OPENER.open(f"http://{self._address}/healthz", timeout=_PROBE_S).close()
+                OPENER.open(f"http://{self._address}/healthz", timeout=_PROBE_S).close()
             except (urllib.error.HTTPError, TimeoutError):
                 self.failed_probes += 1
             except OSError:

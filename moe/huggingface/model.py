@@ -16,6 +16,7 @@ from murmura.protocols.moe.settings import layer_of
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.attention import bound_attention
 from murmura.swarm.huggingface.causal_lm import PREFIX, CausalLm, open_weights, skeleton
 from murmura.swarm.huggingface.drawn import deviation_of
 from murmura.swarm.huggingface.mixture import Balance, has_dense_layers
@@ -122,6 +123,7 @@ def build_trunk(model: HuggingFaceSpec, seed: int, experts: Callable[[int], nn.M
         fill(network, open_weights(folder, model.files, network), None)
     else:
         fill(network, _Initial(network, seed), None)
+    bound_attention(network)
     trunk = CausalLm(network).train()
     trunk.balance = Balance.of(model)
     return trunk

@@ -28,7 +28,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import LocalFiles
 from murmura.swarm.answers.questions import Question
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.hosting.device import find_device
+from murmura.swarm.huggingface.text_model import base_bits_of
 from murmura.swarm.model_files.folder import has_weights
 
 _LOSS_MAX: Final = 700.0
@@ -78,10 +78,10 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
     before = None
     if base is not None:
         stops = tuple(model.language_model().stops)
+        bits = base_bits_of(tuned.path)
         del model, tuned  # so that one model at a time is in memory
         gc.collect()
-        untuned = models.open_base(base, stops)
-        untuned.module.to(find_device(request.device))
+        untuned = models.open_base(base, stops, request.device, bits)
         before = results("evaluating before tuning", Export(untuned, base))
     elif request.before and model.run and model.folder:
         display.say(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -11,7 +12,7 @@ from murmura.node.amendments.stored_run import stored_run
 from murmura.node.evaluation.rows import Tokenizing
 from murmura.node.evaluation.staged_model import StagedModel
 from murmura.node.host.paths import Paths
-from murmura.node.run.model import open_model
+from murmura.node.run.model import target_of
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.chat import ChatFormat
@@ -23,11 +24,14 @@ from murmura.swarm.data.corpus.survey import DEFAULT_LIMITS
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.single_file import read_export
 from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG
+from murmura.swarm.huggingface.loading import ModelTooLargeError
 from murmura.swarm.huggingface.stopping import answer_ends
-from murmura.swarm.huggingface.text_model import TokenTextModel
+from murmura.swarm.huggingface.text_model import TokenTextModel, open_folder
 from murmura.swarm.inference.text_model import TextModel
 from murmura.swarm.model_files.folder import ABOUT, read_json, weight_files
 from murmura.swarm.tokenizers.loading import Vocabulary, load_tokenizer
+
+log = logging.getLogger(__name__)
 
 Model: TypeAlias = TextModel | TokenTextModel
 AnyModel: TypeAlias = Model | StagedModel
@@ -58,10 +62,20 @@ def base_of(export: Path, model: Model, run: RunSpec | None) -> Path | None:
     return None
 
 
-def open_base(folder: Path, stops: tuple[int, ...]) -> TokenTextModel:
-    """Open the model before tuning. It stops where the tuned one does. Raises ConfigError."""
-    model = open_model(folder)
-    assert model.folder is not None
+def open_base(
+    folder: Path, stops: tuple[int, ...], device: str = "cpu", bits: int = 32
+) -> TokenTextModel:
+    """Open the model before tuning. It stops where the tuned one does. Raises DataError, DeviceError.
+
+    Args:
+      bits: those of the tuned model's base, which are used if the published weights do not fit.
+    """
+    target = target_of(device)
+    try:
+        model = open_folder(folder, target=replace(target, is_strict=bits < 32))
+    except ModelTooLargeError:
+        model = open_folder(folder, target=target, bits=bits)
+        log.warning("the model before tuning is rounded to %d bits, so that it fits", bits)
     return replace(model, stops=(*model.stops, *stops))
 
 

@@ -16,11 +16,15 @@ from murmura.swarm.answers.asking import ask_together, batches_of
 from murmura.swarm.answers.questions import Question, conversations, questions_in, shuffled
 from murmura.swarm.data.corpus.split import Sequences
 from murmura.swarm.expert_library.library import Library
-from murmura.swarm.hosting.device import device_of
+from murmura.swarm.hosting.device import device_of, precision
+from murmura.swarm.huggingface.causal_lm import CausalLm
+from murmura.swarm.huggingface.loss import token_losses
+from murmura.swarm.models.footprint import Savings
 
 _IGNORED: Final = -100
 _TEXT_BATCH_TOKENS: Final = 1024
 """Bounds the logits that are held at once."""
+_SAVINGS: Final = Savings(chunked_loss=True, chunk_logits=1 << 24)
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +134,14 @@ def _total_loss(module: nn.Module, windows: Sequence[list[int]]) -> float:
     width = max(map(len, windows))
     padded = [[*window, *[~0] * (width - len(window))] for window in windows]
     stored = torch.tensor(padded, device=device_of(module))
-    logits = module(torch.maximum(stored, ~stored)[:, :-1])
+    tokens = torch.maximum(stored, ~stored)[:, :-1]
     targets = stored.masked_fill(stored < 0, _IGNORED)[:, 1:]
+    with precision(stored.device):
+        if isinstance(module, CausalLm):  # a long passage's logits would take gigabytes
+            predicts = targets != _IGNORED
+            losses, _ = token_losses(
+                module, predicts, targets[predicts], savings=_SAVINGS, input_ids=tokens
+            )
+            return float(losses.sum())
+        logits = module(tokens)
     return float(F.cross_entropy(logits.flatten(0, 1).float(), targets.flatten(), reduction="sum"))

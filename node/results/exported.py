@@ -11,11 +11,10 @@ from typing import cast
 from torch import Tensor
 
 from murmura.node.errors import ConfigError
-from murmura.node.run.model import open_model
+from murmura.node.run.model import open_model, target_of
 from murmura.swarm.expert_library.expert import BASE
 from murmura.swarm.expert_library.files import open_library
 from murmura.swarm.expert_library.library import Library
-from murmura.swarm.hosting.device import find_device
 from murmura.swarm.huggingface.text_model import TokenTextModel
 from murmura.swarm.inference.model import ScoringSession, Session
 from murmura.swarm.inference.source import Source
@@ -49,16 +48,12 @@ class Export:
 
 def open_export(path: Path, device: str, expert: str = "") -> Export:
     """Load one model or a library of experts. Raises what `explained_errors` takes."""
-    target = find_device(device)
     if is_library(path):
-        library = open_library(path)
+        library = open_library(path, target_of(device))
         library.pin(expert)
-        export = Export(library.model, path / BASE.name, library)
-    else:
-        refuse_expert(expert)
-        export = Export(open_model(path), path)
-    export.model.module.to(target)
-    return export
+        return Export(library.model, path / BASE.name, library)
+    refuse_expert(expert)
+    return Export(open_model(path, device), path)
 
 
 def refuse_expert(expert: str) -> None:

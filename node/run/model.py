@@ -8,22 +8,34 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from murmura.node.errors import ConfigError
+from murmura.node.host.container import memory_limit_bytes
 from murmura.node.modes import MODES
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.single_file import ExportError, load_model, read_export
+from murmura.swarm.hosting.device import find_device
+from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.huggingface.loading import Target
 from murmura.swarm.inference.text_model import TextModel
 from murmura.swarm.kinds.models.base import UnknownModelError
 from murmura.swarm.model_files.folder import is_gguf
+from murmura.swarm.system.readings import total_memory_bytes
 
 if TYPE_CHECKING:
     from murmura.swarm.huggingface.text_model import TokenTextModel
 
 
-def open_model(path: str | os.PathLike[str]) -> TextModel | TokenTextModel:
-    """Load an exported text model from a file or directory. Raises ConfigError."""
+def open_model(
+    path: str | os.PathLike[str], device: str | None = None
+) -> TextModel | TokenTextModel:
+    """Load an exported text model from a file or directory. Raises ConfigError.
+
+    Args:
+      device: a `--device` setting, with which a large model keeps its stored precision. None gives
+        an ordinary float32 model on the CPU.
+    """
     file = Path(path).expanduser()
     if file.is_dir():
-        return _open_folder(file)
+        return _open_folder(file, device)
     hint = "`murmura export PATH` writes a model"
     if not file.is_file():
         if len(file.parts) == 2 and not file.parent.exists():
@@ -53,18 +65,24 @@ def open_model(path: str | os.PathLike[str]) -> TextModel | TokenTextModel:
         raise ConfigError(str(error), hint) from error
     step = about.get("step")
     return TextModel(
-        module.eval(),
+        module.eval().to(find_device(device or "cpu")),
         context,
         run=str(about.get("run", "")),
         step=step if isinstance(step, int) else 0,
     )
 
 
-def _open_folder(folder: Path) -> TokenTextModel:
+def target_of(device: str) -> Target:
+    return Target(device, min(filter(None, (total_memory_bytes(), memory_limit_bytes()))))
+
+
+def _open_folder(folder: Path, device: str | None) -> TokenTextModel:
     from murmura.swarm.huggingface.text_model import open_folder
 
     try:
-        return open_folder(folder)
+        return open_folder(folder, target=target_of(device) if device else None)
+    except DeviceError as error:
+        raise ConfigError(str(error)) from error
     except DataError as error:
         raise ConfigError(
             str(error), "pass the output of `murmura export` or `save_pretrained`"

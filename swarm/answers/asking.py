@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, Final
 import torch
 
 from murmura.swarm.answers.questions import Question, reply_text
-from murmura.swarm.hosting.device import device_of
+from murmura.swarm.hosting.device import device_of, precision
+from murmura.swarm.huggingface.language_model import piece_tokens
 from murmura.swarm.inference.completion import Completion
 from murmura.swarm.inference.model import LanguageModel
 from murmura.swarm.inference.replies import with_markers
@@ -60,15 +61,17 @@ def ask_together(
     # Repetition penalties see the padding, so it repeats a token that the prompt has anyway.
     rows = [[*[q.prompt[0]] * (width - len(q.prompt)), *q.prompt] for q in questions]
     mask = [[0] * (width - len(q.prompt)) + [1] * len(q.prompt) for q in questions]
+    piece = piece_tokens(network.config) or width
     config = GenerationConfig(
         do_sample=False,
         use_cache=True,
+        prefill_chunk_size=piece if width > piece else None,
         max_new_tokens=max(limits),
         max_time=None if deadline_s == math.inf else max(0.0, deadline_s - time.monotonic()),
         eos_token_id=sorted(stops) or None,
         pad_token_id=min(stops, default=0),
     )
-    with torch.no_grad(), quietly():
+    with torch.no_grad(), precision(device), quietly():
         output = network.generate(
             torch.tensor(rows, device=device),
             attention_mask=torch.tensor(mask, device=device),

@@ -26,6 +26,7 @@ from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.export.writing import write_export
 from murmura.swarm.huggingface.adapters import load_adapters
 from murmura.swarm.huggingface.causal_lm import PREFIX
+from murmura.swarm.huggingface.loading import Target
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.model_files.folder import EXPERTS_INDEX
@@ -85,9 +86,9 @@ def write_library(
     return size
 
 
-def open_library(path: Path) -> Library:
-    """Load an exported library. Raises DataError, OSError."""
-    model = open_folder(path / BASE.name, merge=False)
+def open_library(path: Path, target: Target | None = None) -> Library:
+    """Load an exported library. Raises DataError, DeviceError, OSError."""
+    model = open_folder(path / BASE.name, merge=False, target=target)
     shapes = {n: p.shape for n, p in model.module.named_parameters() if p.requires_grad}
     width = model.module.network.config.get_text_config().hidden_size  # type: ignore[operator, union-attr]
     experts = []

@@ -23,7 +23,9 @@ from torch import Tensor, nn
 from murmura.protocols.run.model import COMMIT, EXPERTS, LoraSpec, is_expert_target
 from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface.causal_lm import untie
+from murmura.swarm.huggingface.frozen import FrozenWeight
 from murmura.swarm.huggingface.hub import find_fetched, find_revision, is_hub_name, name_of
 from murmura.swarm.model_files.composite import DECODER, composite_name, text_name
 from murmura.swarm.model_files.config import open_composite
@@ -144,6 +146,14 @@ def merged(network: nn.Module, lora: LoraSpec, adapters: Mapping[str, Tensor]) -
         tuner = LoraModel(network, _config(lora), _NAME)
         _load(network, adapters)
         return cast("nn.Module", tuner.merge_and_unload())
+
+
+def adapted(network: nn.Module, lora: LoraSpec, adapters: Mapping[str, Tensor]) -> nn.Module:
+    """Like `merged`, but weights that are stored in fewer bits keep their adapters beside them."""
+    if not any(isinstance(weight, FrozenWeight) for weight in network.parameters()):
+        return merged(network, lora, adapters)
+    _load(add_adapters(network, lora), adapters)
+    return network
 
 
 def adapts_ends(network: Any, adapters: Iterable[str]) -> bool:
@@ -315,7 +325,9 @@ def _load(network: nn.Module, adapters: Mapping[str, Tensor]) -> None:
     shapes = {name: parameter.shape for name, parameter in there.items()}
     if shapes != {name: tensor.shape for name, tensor in adapters.items()}:
         raise DataError("these are not the adapters of the whole model")
-    values = {name: tensor.float().cpu() for name, tensor in adapters.items()}
+    device = device_of(network)
+    place = "cpu" if device.type == "meta" else device
+    values = {name: tensor.float().to(place) for name, tensor in adapters.items()}
     network.load_state_dict(values, strict=False, assign=True)
 
 

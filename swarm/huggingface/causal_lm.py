@@ -20,7 +20,7 @@ from murmura.swarm.huggingface.fused import fuse_adapters
 from murmura.swarm.huggingface.loss import row_sums, token_losses
 from murmura.swarm.huggingface.mixture import Balance, with_loss
 from murmura.swarm.huggingface.recomputation import recomputing
-from murmura.swarm.huggingface.weights import Tensors, Weights, fill
+from murmura.swarm.huggingface.weights import Place, Tensors, Weights, fill
 from murmura.swarm.model_files.composite import TYPES, composite_name
 from murmura.swarm.model_files.config import config_error, open_composite, open_config
 from murmura.swarm.model_files.extra import quietly
@@ -148,6 +148,7 @@ def build_whole(
     tied: bool | None = None,
     files: int = 2,
     frozen_bits: int | None = None,
+    place: Place | None = None,
 ) -> CausalLm:
     """Build a directory's model on the CPU, from the seed if it has no weights. Raises DataError.
 
@@ -155,6 +156,7 @@ def build_whole(
       tied: Whether to tie the embedding and the head. None follows the model's config.
       files: The run's `model.files`.
       frozen_bits: Freeze the weights and keep at most this many bits of each.
+      place: See `fill`.
     """
     config = open_config(folder, tied=tied)
     if not weight_files(folder, files):
@@ -162,7 +164,7 @@ def build_whole(
         redraw(module, CausalLm(bare(config, 1)), config, seed)
         return module.train()
     network = skeleton(config)
-    fill(network, open_weights(folder, files, network), frozen_bits)
+    fill(network, open_weights(folder, files, network), frozen_bits, place)
     return CausalLm(network).train()
 
 

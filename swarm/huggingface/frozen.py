@@ -36,6 +36,11 @@ def freeze(tensor: Tensor, bits: int) -> Tensor:
     return FrozenWeight(codes.view(*tensor.shape[:-1], -1), scales.view(*tensor.shape[:-1], -1))
 
 
+def widened(weight: Tensor) -> Tensor:
+    """Return what `freeze` has stored as an ordinary tensor."""
+    return weight.widened() if isinstance(weight, FrozenWeight) else weight
+
+
 class FrozenWeight(Tensor):
     """A read-only tensor.
 

@@ -17,16 +17,19 @@ from murmura.swarm.data.chat.errors import UnsupportedError
 from murmura.swarm.data.chat.render import render_prompt
 from murmura.swarm.data.chat.template import Template
 from murmura.swarm.data.examples.example import Message
-from murmura.swarm.hosting.device import device_of
+from murmura.swarm.hosting.device import device_of, precision
+from murmura.swarm.hosting.memory import is_out_of_memory
 from murmura.swarm.huggingface.codec import TokenCodec
 from murmura.swarm.huggingface.stopping import stop_tokens
-from murmura.swarm.inference.model import LanguageModel, Processor, Renderer, Session
+from murmura.swarm.inference.model import LanguageModel, Processor, Renderer, RequestError, Session
 from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.folder import GENERATION_CONFIG, end_of_text, read_json
 from murmura.swarm.tokenizers.loading import load_tokenizer, open_tokenizer
 
 ONE_AT_A_TIME: Final = ("falcon_mamba", "jamba", "mamba", "zamba")
 """Their scan ignores the cached state if it is given more than one token."""
+PIECE_TOKENS: Final = 512
+"""A longer prompt is read in pieces, so that only its cache grows with its length."""
 _SAMPLING_MAX: Final = {"temperature": 10.0, "top_p": 1.0, "min_p": 1.0, "top_k": 2**31}
 
 
@@ -64,7 +67,10 @@ class CachedSession:
         self._tokens: list[int] = []
 
     def feed(self, tokens: Sequence[int]) -> Tensor:
-        return self._forward(tokens, self._options)[-1]
+        size = piece_tokens(self._network.config) or len(tokens)
+        for start in range(0, len(tokens), size):
+            logits = self._forward(tokens[start : start + size], self._options)
+        return logits[-1]
 
     def feed_each(self, tokens: Sequence[int]) -> Tensor:
         if self._cache in self._options and self._network.config.model_type in ONE_AT_A_TIME:
@@ -78,16 +84,33 @@ class CachedSession:
         if self._switch is not None and start <= self._switch < len(self._tokens):
             start = 0  # the cache was computed with the other factors
             options = options | {self._cache: None}
-        ids = torch.tensor([self._tokens[start:]], device=device_of(self._network))
-        with torch.no_grad():
-            output = self._network(input_ids=ids, use_cache=True, **options)
+        device = device_of(self._network)
+        try:
+            with torch.no_grad(), precision(device):
+                ids = torch.tensor([self._tokens[start:]], device=device)
+                output = self._network(input_ids=ids, use_cache=True, **options)
+        except (MemoryError, RuntimeError) as error:
+            if not is_out_of_memory(error):
+                raise
+            raise RequestError(
+                f"{device} ran out of memory at {len(self._tokens):,} tokens: use a shorter prompt,"
+                " fewer requests at once, or another --device"
+            ) from error
         self._options[self._cache] = getattr(output, self._cache)
         logits: Tensor = output.logits[0, -len(tokens) :]
-        return logits
+        return logits.float()
 
     def close(self) -> None:
         self._options.pop(self._cache, None)
         self._tokens = []
+
+
+def piece_tokens(config: Any) -> int | None:
+    """Return how many tokens of a prompt to read at once; None for all."""
+    if config.model_type in ONE_AT_A_TIME:
+        return None
+    switch = rotary_switch(config)  # the first piece must already have the final factors
+    return PIECE_TOKENS if switch is None else max(PIECE_TOKENS, switch + 1)
 
 
 def renderer_of(chat: ChatFormat | TurnsSpec | None) -> Renderer | None:

@@ -16,6 +16,7 @@ from murmura.swarm.huggingface import fused
 from murmura.swarm.huggingface.mixture import configured_balance
 from murmura.swarm.huggingface.packing import Pack, can_pack, packed_attention
 from murmura.swarm.huggingface.recomputation import chunked_cross_entropy, logits_of, recomputing
+from murmura.swarm.models.footprint import Savings
 
 log = logging.getLogger(__name__)
 
@@ -90,15 +91,15 @@ def _forward(module: Any, x: Tensor, predicts: Tensor, labels: Tensor) -> tuple[
 
 
 def token_losses(
-    module: Any, predicts: Tensor, labels: Tensor, **inputs: Any
+    module: Any, predicts: Tensor, labels: Tensor, *, savings: Savings | None = None, **inputs: Any
 ) -> tuple[Tensor, Any]:
     """Return the cross entropy (N,) at the positions in a mask (B, T), and the model's output.
 
     Args:
-      module: a `CausalLm`, whose memory limit is respected.
+      module: a `CausalLm`, whose memory limit chooses the savings by default.
     """
     network = module.network
-    savings = module.savings(predicts.numel())
+    savings = savings or module.savings(predicts.numel())
     device = device_of(module)
     places = _places(predicts, device)
     labels = send(labels, device)

@@ -7,6 +7,7 @@ from pathlib import Path
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import add_adapters
+from murmura.swarm.huggingface.attention import bound_attention
 from murmura.swarm.huggingface.causal_lm import (
     PREFIX,
     WHOLE,
@@ -39,6 +40,7 @@ def build(spec: HuggingFaceSpec, cut: Cut, seed: int) -> CausalLm:
         module = build_cut(folder, cut, seed=seed, files=spec.files, frozen_bits=bits)
         if spec.lora is not None:
             add_stage_adapters(module.network, spec.lora, cut)
+    bound_attention(module.network)
     module.activations = Activations.of(spec, cut)
     if expert_weights(module):  # a stage may have only dense layers
         module.balance = Balance.of(spec)

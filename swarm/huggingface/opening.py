@@ -13,6 +13,7 @@ from murmura.protocols.run.files import digest_of
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import add_adapters, linear_layers
+from murmura.swarm.huggingface.attention import bound_attention
 from murmura.swarm.huggingface.causal_lm import CausalLm, outline
 from murmura.swarm.huggingface.cutting import cut_network
 from murmura.swarm.huggingface.hub import name_of
@@ -112,4 +113,5 @@ def check_config(spec: HuggingFaceSpec, folder: Path) -> None:
         )
     if spec.has_balance and not hasattr(config, "output_router_logits"):
         raise DataError(f"model.mixture.balance: a {config.model_type!r} model has no such loss")
+    bound_attention(network)
     check_sequence(network, spec.context)

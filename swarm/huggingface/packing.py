@@ -15,6 +15,7 @@ import torch
 from torch import Tensor
 
 from murmura.swarm.hosting.device import send
+from murmura.swarm.huggingface.attention import SDPA, sdpa
 
 _ATTENTION: Final = "murmura_packed"
 PACKED_TYPES: Final = frozenset(
@@ -31,7 +32,7 @@ def can_pack(config: Any, length: int) -> bool:
     ropes = [rope, *(value for value in rope.values() if isinstance(value, dict))]
     return (
         config.model_type in PACKED_TYPES
-        and config._attn_implementation == "sdpa"
+        and config._attn_implementation in ("sdpa", SDPA)
         and length <= (getattr(config, "sliding_window", None) or length)
         and all(item.get("rope_type", "default") in _FIXED_ROPE for item in ropes)
         and not getattr(config, "output_router_logits", False)
@@ -127,11 +128,9 @@ def _attend(
     pack: Pack,
     **options: Any,
 ) -> tuple[Tensor, None]:
-    from transformers.integrations.sdpa_attention import sdpa_attention_forward
-
     if (padding := pack.padding) is not None:
-        padded = map(padding.pad, (query, key, value))
-        return padding.pack(sdpa_attention_forward(module, *padded, None, **options)[0]), None
+        query, key, value = map(padding.pad, (query, key, value))
+        return padding.pack(sdpa(module, query, key, value, None, **options)[0]), None
     examples = zip(*map(pack.examples, (query, key, value)), strict=True)
-    outputs = [sdpa_attention_forward(module, *qkv, None, **options)[0] for qkv in examples]
+    outputs = [sdpa(module, q, k, v, None, **options)[0] for q, k, v in examples]
     return pack.join(outputs), None

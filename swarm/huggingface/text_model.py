@@ -13,8 +13,9 @@ from murmura.protocols.run import TurnsSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, add_adapters, load_adapters, merged
+from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, adapted, add_adapters, load_adapters
 from murmura.swarm.huggingface.codec import TokenCodec
+from murmura.swarm.huggingface.frozen import widened
 from murmura.swarm.huggingface.language_model import (
     CachedSession,
     context_of,
@@ -22,9 +23,9 @@ from murmura.swarm.huggingface.language_model import (
     renderer_of,
     sampling_of,
 )
+from murmura.swarm.huggingface.loading import Target, load_whole
 from murmura.swarm.huggingface.network import CausalLm, build_whole
 from murmura.swarm.huggingface.stopping import answer_ends
-from murmura.swarm.huggingface.weights import as_frozen
 from murmura.swarm.inference.completion import continue_text
 from murmura.swarm.inference.model import LanguageModel, Processor, RequestError
 from murmura.swarm.inference.sampling import TEMPERATURE, Sampling
@@ -56,7 +57,7 @@ class TokenTextModel:
       stops: Additional stop tokens.
       processors: Logits processors from the model's generation config.
       folder: The tokenizer's directory.
-      adapters: The directory of the merged adapters, whose tokenizer files take precedence.
+      adapters: The directory of the adapters, whose tokenizer files take precedence.
     """
 
     module: CausalLm
@@ -120,11 +121,16 @@ class TokenTextModel:
         )
 
 
-def open_folder(folder: Path, *, merge: bool = True) -> TokenTextModel:
+def open_folder(
+    folder: Path, *, merge: bool = True, target: Target | None = None, bits: int = 32
+) -> TokenTextModel:
     """Load a directory written by `murmura export`, `save_pretrained` or `peft`. Raises DataError.
 
     Args:
       merge: False leaves the model with empty adapters of the same shape, for the caller to fill.
+      target: See `load_whole`, which also raises DeviceError. None gives an ordinary float32 model
+        on the CPU.
+      bits: The most that the weights of a model without adapters keep.
     """
     if is_library(folder):
         raise DataError(f"{folder} has several experts: name one, such as {folder / 'base'}")
@@ -138,13 +144,12 @@ def open_folder(folder: Path, *, merge: bool = True) -> TokenTextModel:
     base = folder
     if (folder / ADAPTER_CONFIG).is_file():
         base, lora, adapters = load_adapters(folder)
-        network = _load(base).network
-        if (bits := about.get("base_bits")) in (4, 8):
-            for name, weight in network.named_parameters():
-                weight.data = as_frozen(network, name, weight.data, bits)
-        module = CausalLm(merged(network, lora, adapters) if merge else add_adapters(network, lora))
+        network = _load(base, target, base_bits_of(folder)).network
+        module = CausalLm(
+            adapted(network, lora, adapters) if merge else add_adapters(network, lora)
+        )
     else:
-        module = _load(base)
+        module = _load(base, target, bits)
     model = writer_of(
         module.eval(), base, chat=chat or turns, adapters=None if base == folder else folder
     )
@@ -156,8 +161,17 @@ def open_folder(folder: Path, *, merge: bool = True) -> TokenTextModel:
     )
 
 
-def _load(folder: Path) -> CausalLm:
-    module = build_whole(folder, seed=0)
+def base_bits_of(export: Path) -> int:
+    """Return the bits to which an export's run has rounded its base model."""
+    bits = read_json(export / ABOUT).get("base_bits") if (export / ABOUT).is_file() else None
+    return int(bits) if bits in (4, 8, 16) else 32
+
+
+def _load(folder: Path, target: Target | None, bits: int) -> CausalLm:
+    if target is None:
+        module = build_whole(folder, seed=0, frozen_bits=bits, place=widened).requires_grad_()
+    else:
+        module = load_whole(folder, target, bits=bits)
     if not has_weights(folder):
         files_in(folder, 2)  # refuses weights in other formats, which were not loaded
     return module

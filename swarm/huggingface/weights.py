@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import copy
 import functools
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeAlias
 
 import torch
 from safetensors import SafetensorError
@@ -15,8 +15,10 @@ from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.progress import check_interrupt
-from murmura.swarm.huggingface.frozen import FrozenWeight, freeze
+from murmura.swarm.huggingface.frozen import freeze, widened
 from murmura.swarm.state.tensor_file import TensorReader
+
+Place: TypeAlias = Callable[[Tensor], Tensor]
 
 
 class Tensors(Protocol):
@@ -93,11 +95,14 @@ class Weights:
 
 
 @torch.no_grad()
-def fill(network: Any, weights: Tensors, frozen_bits: int | None) -> None:
+def fill(
+    network: Any, weights: Tensors, frozen_bits: int | None, place: Place | None = None
+) -> None:
     """Replace a network's parameters and buffers. Tied parameters stay tied. Raises DataError.
 
     Args:
       frozen_bits: the most bits that a weight keeps; with None, all are trainable float32.
+      place: converts or moves each frozen weight before the next is read.
     """
     loaded: dict[int, nn.Parameter] = {}
     for name, old in network.state_dict(keep_vars=True).items():
@@ -111,8 +116,8 @@ def fill(network: Any, weights: Tensors, frozen_bits: int | None) -> None:
         elif frozen_bits is None:
             loaded[id(old)] = nn.Parameter(weights[name].float())
         else:
-            bits = bits_of(network, name, frozen_bits)
-            loaded[id(old)] = nn.Parameter(freeze(weights[name], bits), requires_grad=False)
+            frozen = freeze(weights[name], bits_of(network, name, frozen_bits))
+            loaded[id(old)] = nn.Parameter(place(frozen) if place else frozen, requires_grad=False)
         setattr(owner, attribute, loaded[id(old)])
 
 
@@ -127,8 +132,7 @@ def bits_of(network: Any, name: str, frozen_bits: int) -> int:
 
 def as_frozen(network: Any, name: str, weight: Tensor, frozen_bits: int) -> Tensor:
     """Return the float32 values that a frozen parameter has in training."""
-    frozen = freeze(weight, bits_of(network, name, frozen_bits))
-    return frozen.widened() if isinstance(frozen, FrozenWeight) else frozen
+    return widened(freeze(weight, bits_of(network, name, frozen_bits)))
 
 
 def _ends(network: Any) -> tuple[nn.Module, nn.Module]:

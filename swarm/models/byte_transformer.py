@@ -20,6 +20,7 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from murmura.protocols.run import ByteTransformerSpec
+from murmura.swarm.models.attention import attend
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.cut import Cut, cut_of
 from murmura.swarm.models.initial import fill_uniform, forked_rng
@@ -105,7 +106,7 @@ class Attention(nn.Module):
             mask = q.new_ones(T, k.size(2), dtype=torch.bool).tril(k.size(2) - T)
         if past is not None:
             past[:] = k, v
-        y = F.scaled_dot_product_attention(q, k, v, mask, is_causal=mask is None)  # (B, H, T, D)
+        y = attend(q, k, v, mask)  # (B, H, T, D)
         return cast("Tensor", self.project(y.transpose(1, 2).reshape(B, T, C)))
 
 

@@ -26,7 +26,7 @@ _LOGIT_COPIES: Final = 3
 """Log probabilities, their gradient and that of the logits exist at the same time."""
 _COPIED_BYTES_MAX: Final = 256 << 20
 _SAMPLE_BYTES: Final = 64
-_FROZEN_BITS: Final = {32: 32.0, 16: 16.0, 8: 8.25, 4: 4.25}
+FROZEN_BITS: Final = {32: 32.0, 16: 16.0, 8: 8.25, 4: 4.25}
 """Including the scales of quantized blocks."""
 
 
@@ -56,7 +56,7 @@ def frozen_bytes(model: Transformer, cut: Cut) -> int:
     """Return the size of the base model under adapters. Embedding and head are not quantized."""
     if model.lora is None:
         return 0
-    layers = model.layer_parameters * len(cut.layers) * _FROZEN_BITS[model.base_bits]
+    layers = model.layer_parameters * len(cut.layers) * FROZEN_BITS[model.base_bits]
     return int(layers + _end_parameters(model, cut) * max(16, model.base_bits)) // 8
 
 

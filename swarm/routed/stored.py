@@ -10,18 +10,18 @@ import threading
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import PeerID
 from murmura.protocols.routed.card import Card, by_name
-from murmura.protocols.run import RunSpec
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.routed.store import ExpertStore
 
 if TYPE_CHECKING:
     from murmura.swarm.expert_library.expert import Expert
     from murmura.swarm.expert_library.library import Library
-    from murmura.swarm.huggingface.network import CausalLm
     from murmura.swarm.routed.payload import PayloadFormat
 
 
@@ -75,14 +75,20 @@ class StoredExperts:
     def library(self, device: str) -> Library:
         """Load the base model. The library follows the node's updates and withdrawals."""
         from murmura.swarm.expert_library.library import Library
-        from murmura.swarm.hosting.device import find_device
+        from murmura.swarm.huggingface.adapters import add_adapters
+        from murmura.swarm.huggingface.loading import Target, load_whole
         from murmura.swarm.huggingface.text_model import writer_of
-        from murmura.swarm.learner.task import task_without_data
 
         run = self.run
-        module = cast("CausalLm", task_without_data(run).build(run.seed))
-        module.eval().to(find_device(device))
-        model = writer_of(module, Path(run.model.folder), chat=run.data.chat)
+        spec = run.model.require(HuggingFaceSpec)
+        assert spec.lora is not None
+        model_kind(spec).check(run.data)
+        folder = Path(spec.folder)
+        module = load_whole(
+            folder, Target(device), bits=spec.base_bits, tied=spec.tied, files=spec.files
+        )
+        add_adapters(module.network, spec.lora)
+        model = writer_of(module.eval(), folder, chat=run.data.chat)
         return Library(replace(model, run=run.name), self.experts)
 
 

@@ -36,7 +36,7 @@ def command(*, model: Path, prompt: str, length: int, temperature: float, seed: 
     )  # do this first: next to a training node, spinning threads are many times slower
     from murmura.node.run.model import open_model
 
-    opened = open_model(model)
+    opened = open_model(model, "cpu")
     click.echo(prompt, nl=False)
     for piece in opened.written(prompt, length=length, temperature=temperature, seed=seed):
         # Model output is untrusted and may contain escape sequences.

@@ -109,7 +109,7 @@ def save_folder(
     told = {key: about[key] for key in ("run", "run_id", "step")}
     if chat is not None:
         told["turns" if isinstance(chat, TurnsSpec) else "chat"] = encode_for_peers(chat)
-    if adapts and model.is_quantized:
+    if adapts and model.base_bits < 32:
         told["base_bits"] = model.base_bits
     if adapts and model.hub and not is_partial(source):
         told["base_folder"] = str(source.resolve())
