@@ -41,7 +41,7 @@ _SOURCES: Final = {
 }
 """Each figure is the worst value of a key in these comparisons."""
 _PARTS: Final = ("gossip", "bad_member", "independent", "moe")
-_LENGTH: Final = ("--tokens", "500k", "--context", "128")
+_LENGTH: Final = ("--tokens", "250k", "--context", "128")
 
 
 @click.command(help=__doc__)
