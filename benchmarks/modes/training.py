@@ -19,7 +19,7 @@ from murmura.node.run.file import read_run_file
 from murmura.protocols.run import HuggingFaceSpec
 
 _TIMEOUT_S: Final = 1200.0
-_POLL_S: Final = 1.0
+_POLL_S: Final = 3.0
 
 
 @dataclass(frozen=True, slots=True)

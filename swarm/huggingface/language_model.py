@@ -94,7 +94,7 @@ class CachedSession:
                 raise
             raise RequestError(
                 f"{device} ran out of memory at {len(self._tokens):,} tokens: use a shorter prompt,"
-                " fewer requests at once, or another --device"
+                " fewer requests at once, or another device"
             ) from error
         self._options[self._cache] = getattr(output, self._cache)
         logits: Tensor = output.logits[0, -len(tokens) :]

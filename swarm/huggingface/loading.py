@@ -87,7 +87,7 @@ def _find_room(network: Any, bits: int, target: Target) -> tuple[str, int]:
         )
     if (quantized := _HEADROOM * _weight_bytes(network, 4)) <= room:
         remedies.append(
-            f"4-bit weights would take {_size(quantized)}: export a QLoRA run without --merged, or"
+            f"4-bit weights would take {_size(quantized)}: use the adapters of a QLoRA run, or"
             " quantize a GGUF export with llama.cpp"
         )
     remedies = remedies or ["use a larger machine, or the stages of a running pipeline"]

@@ -56,6 +56,7 @@ SHOWN_BY = {
     "node/run/membership.py": ["run", "doctor", "bench"],
     "swarm/data/": ["new", "run", "config data", "config check", "doctor"],
     "swarm/hosting/device.py": ["run", "bench", "plan"],
+    "swarm/huggingface/loading.py": ["chat", "serve", "eval"],
     "swarm/huggingface/": ["new", "run", "bench", "plan", "export", "generate"],
     "swarm/pipeline/": ["run"],
 }
