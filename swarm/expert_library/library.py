@@ -15,8 +15,7 @@ from torch import Tensor
 
 from murmura.swarm.answers.questions import Question
 from murmura.swarm.expert_library.expert import BASE, Expert, find
-from murmura.swarm.expert_library.features import PROMPT_TOKENS, features_of, tokens_of
-from murmura.swarm.expert_library.probes import PROBES
+from murmura.swarm.expert_library.features import PROMPT_TOKENS, features_of, parts_of, router_of
 from murmura.swarm.expert_library.router import Router
 from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface.language_model import CachedSession
@@ -68,11 +67,12 @@ class Library:
         if self._pinned:
             return find(experts, self._pinned)
         if not questions:
-            loss = functools.partial(self._loss, prompt[:PROMPT_TOKENS])
-            return self._router.for_text(self._features([prompt])[0], experts, loss)
+            start = prompt[:PROMPT_TOKENS]
+            loss = functools.partial(self._loss, start)
+            return self._router.for_text(self._features([start])[0], experts, loss)
         for question in reversed(questions[-_QUESTIONS_MAX:]):
-            if tokens := tokens_of(self.model, question):
-                expert = self._router.for_question(self._features([tokens])[0], experts)
+            if parts := parts_of(self.model, question):
+                expert = self._router.for_question(self._features(parts), experts)
                 if expert is not BASE:
                     return expert
         return BASE
@@ -102,7 +102,8 @@ class Library:
 
     @functools.cached_property
     def _router(self) -> Router:
-        return Router(self._features([tokens_of(self.model, probe) for probe in PROBES]))
+        with self.using(BASE):
+            return router_of(self.model)
 
     def _features(self, prompts: Sequence[Sequence[int]]) -> Tensor:
         with self.using(BASE):

@@ -18,9 +18,8 @@ from murmura.protocols.divergence import Divergence
 from murmura.protocols.routed.settings import RoutedSpec
 from murmura.protocols.run.judging import background_of, loss_limits, result_problem
 from murmura.swarm.data.corpus.split import Corpus, as_corpus, keys_digest
-from murmura.swarm.data.errors import DataError
 from murmura.swarm.expert_library.expert import Key
-from murmura.swarm.expert_library.features import features_of, key_prompts
+from murmura.swarm.expert_library.keys import key_of
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.huggingface.network import CausalLm
 from murmura.swarm.huggingface.text_model import writer_of
@@ -136,9 +135,7 @@ class Training:
         module = cast("CausalLm", learner.hosted.module)
         model = writer_of(module.eval(), Path(run.model.folder), chat=run.data.chat)
         try:
-            if not (prompts := key_prompts(model, corpus)):
-                raise DataError("the data has no questions or text by which to find its expert")
-            return Key.of(features_of(model, prompts))
+            return key_of(model, corpus, teaches_facts=run.teaches_facts)
         finally:
             module.train()
 

@@ -2,24 +2,31 @@
 
 from __future__ import annotations
 
-import statistics
+import re
+import unicodedata
 from typing import Final
 
 from murmura.protocols.run.training import Goal
+from murmura.swarm.data.corpus.boilerplate import has_question, without_boilerplate
 from murmura.swarm.data.examples.example import Conversation, Record
 
 _ROWS_MAX: Final = 1000
-_QUESTION_CHARACTERS_MAX: Final = 120
+_KEPT_CHARACTERS: Final = 20_000
+_SHORT_LETTERS: Final = 120
+_QUESTION_LETTERS_MAX: Final = 400
+_WIDE_LETTERS: Final = 3
+"""A Chinese, Japanese or Korean character says about as much as this many letters."""
+_SOLUTION: Final = re.compile(r"\\boxed\{|#### ?-?[\d.,]+$")
 _ROWS_PER_ANSWER_MAX: Final = 10
 """More rows with the same answer are labels of a classification, not phrasings of a question."""
 
 
 class GoalGuess:
-    """Facts are a small table of short questions, each with its own answer, and no validation split."""
+    """Facts are a small table of questions, each with its own answer, and no validation split."""
 
     def __init__(self) -> None:
         self._is_table = True
-        self._lengths: list[int] = []
+        self._rows: list[tuple[str, str]] = []
         self._answers: set[int] = set()
 
     def add(self, record: Record) -> None:
@@ -27,16 +34,33 @@ class GoalGuess:
         messages = example.messages if isinstance(example, Conversation) else ()
         turns = [message for message in messages if message.role != "system"]
         is_plain = len(turns) == 2 and not (turns[1].tool_calls or turns[1].reasoning)
-        self._is_table &= is_plain and not record.validation and len(self._lengths) < _ROWS_MAX
+        self._is_table &= is_plain and not record.validation and len(self._rows) < _ROWS_MAX
         if self._is_table:
-            self._lengths.append(len(turns[0].content))
+            prompt, answer = (turn.content.strip() for turn in turns)
+            self._rows.append((prompt[-_KEPT_CHARACTERS:], answer[-_QUESTION_LETTERS_MAX:]))
             self._answers.add(hash(turns[1].content))
 
     @property
     def goal(self) -> Goal:
-        are_facts = (
-            self._is_table
-            and 0 < len(self._lengths) <= _ROWS_PER_ANSWER_MAX * len(self._answers)
-            and statistics.median(self._lengths) <= _QUESTION_CHARACTERS_MAX
+        if not (
+            self._is_table and 0 < len(self._rows) <= _ROWS_PER_ANSWER_MAX * len(self._answers)
+        ):
+            return "skill"
+        questions = without_boilerplate([prompt for prompt, _ in self._rows])
+        facts = sum(
+            _asks_for_fact(question, answer, is_instructed=question != prompt)
+            for question, (prompt, answer) in zip(questions, self._rows, strict=True)
         )
-        return "facts" if are_facts else "skill"
+        return "facts" if 2 * facts >= len(self._rows) else "skill"
+
+
+def _asks_for_fact(question: str, answer: str, *, is_instructed: bool) -> bool:
+    """A skill's prompt brings material to work on: a text for an instruction, numbers or a passage."""
+    is_statement = question.endswith((".", "。", "।")) and not has_question(question)
+    if _SOLUTION.search(answer) or (is_instructed and is_statement):
+        return False
+    start = unicodedata.normalize("NFC", question)[: _QUESTION_LETTERS_MAX + 1]
+    letters = sum(_WIDE_LETTERS if unicodedata.east_asian_width(c) == "W" else 1 for c in start)
+    has_material = answer.casefold() in start.casefold() or len(re.findall(r"\d+", start)) > 1
+    is_wordy = has_question(question) and not has_material
+    return letters <= (_QUESTION_LETTERS_MAX if is_wordy else _SHORT_LETTERS)

@@ -25,6 +25,11 @@ def asked(*texts, validation=False):
 
 
 TABLE = [asked(f"Where is {n}?", f"On shelf {n}.") for n in range(40)]
+RULES = "You are the help desk of a small shop. Answer briefly, and only from what you know. " * 9
+
+
+def table(prompt, answer="On shelf {}."):
+    return [asked(prompt.format(n), answer.format(n)) for n in range(40)]
 
 
 @pytest.mark.parametrize(
@@ -32,6 +37,13 @@ TABLE = [asked(f"Where is {n}?", f"On shelf {n}.") for n in range(40)]
     [
         (TABLE, "facts"),
         (TABLE * 4, "facts"),
+        (table(RULES + "\n\nWhere is {}?\nAnswer:"), "facts"),
+        (table(RULES + "lamp {} location"), "facts"),
+        (table("Since I have looked everywhere, " * 5 + "where is {}?"), "facts"),
+        (table("{}号灯在哪里"), "facts"),
+        (table("小明有{0}支笔、他又从学校旁边的商店买了3支、" * 3 + "现在有几支?"), "skill"),
+        (table("Translate: I have {} cats.", "J'ai {} chats."), "skill"),
+        (table("What is half of {0} + {0}?", "Halve it.\n#### {}"), "skill"),
         ([*TABLE, asked("Where?", "Here.", validation=True)], "skill"),
         ([*TABLE, asked("Where?", "Here.", "Why?", "So.")], "skill"),
         ([*TABLE, Record(Passage("A letter."))], "skill"),
@@ -40,7 +52,7 @@ TABLE = [asked(f"Where is {n}?", f"On shelf {n}.") for n in range(40)]
         ([asked(f"Where is {n}?", str(n)) for n in range(1001)], "skill"),
     ],
 )
-def test_only_a_small_table_of_short_questions_is_taken_for_facts(records, goal):
+def test_only_a_small_table_of_questions_is_taken_for_facts(records, goal):
     guess = GoalGuess()
     for record in records:
         guess.add(record)

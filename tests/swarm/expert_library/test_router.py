@@ -35,3 +35,13 @@ def test_a_text_never_goes_to_an_expert_that_predicts_it_worse_than_the_base_mod
     worse, invalid = expert(SUBJECT), expert(SUBJECT)
     losses = {BASE: 2.0, worse: 3.0, invalid: math.nan}
     assert Router(PROBES).for_text(SUBJECT, [invalid, worse], losses.__getitem__) is BASE
+
+
+def test_an_expert_gets_its_subject_in_any_language_and_not_the_rest_of_its_language():
+    language = 2 * NOISE[0]
+    experts = [expert(SUBJECT + language)]
+    assert Router(PROBES).for_question(OTHER + language, experts) is not BASE
+    router = Router(PROBES, NOISE[1:9] + language)
+    assert router.for_question(OTHER + language, experts) is BASE
+    for question in (SUBJECT, SUBJECT + language):
+        assert router.for_question(question + NOISE[9], experts) is experts[0]
