@@ -7,18 +7,27 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from murmura.node.create.choices import Choices
-from murmura.node.create.created_files import store_created
+from murmura.node.create.created_files import keep_sample, sample_folder, store_created
 from murmura.node.create.draft import without_defaults
 from murmura.node.create.examples import reading_options
 from murmura.node.create.findings import Dataset
 from murmura.node.create.scaling_rules import context_for
 from murmura.node.errors import ConfigError
+from murmura.node.host.config import load
 from murmura.protocols.run.files import list_of
 from murmura.protocols.shown import counted
 from murmura.swarm.data.corpus.encoding import TokenEncoder
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.examples.report import listed
 from murmura.swarm.data.shards.opening import CACHE_BYTES, SHARD_LIST
-from murmura.swarm.data.shards.survey import Located, ShardSurvey, locate_shards, survey_shards
+from murmura.swarm.data.shards.selection import Choice
+from murmura.swarm.data.shards.survey import (
+    Downloads,
+    Located,
+    ShardSurvey,
+    locate_shards,
+    survey_shards,
+)
 from murmura.swarm.tokenizers.loading import load_tokenizer
 
 if TYPE_CHECKING:
@@ -26,31 +35,33 @@ if TYPE_CHECKING:
 
 LARGE_BYTES: Final = 32 << 20
 """Less data is tokenized whole within a minute."""
+_READ_WHOLE: Final = frozenset(("json", "ndjson", "ndjson.gz"))
+"""Small files of these formats often hold conversations."""
 
 
-def find_corpus(place: str, choices: Choices, *, has_weights: bool) -> Located | None:
+def find_corpus(
+    place: str, choices: Choices, *, has_weights: bool, say: Callable[[str], None] | None = None
+) -> Located | None:
     """Return the shards to train on, or None to read the data whole. Raises DataError."""
-    if choices.shards:
-        if corpus := locate_shards(place, choices.subset):
-            return corpus
-        raise DataError(
-            f"{place} has no training shards: files named *.parquet, *.jsonl, *.jsonl.gz or *.jsonl.zst"
-        )
-    if choices.shards is False or choices.needs_examples or has_weights:
+    if not choices.shards and (choices.shards is False or choices.needs_examples or has_weights):
         return None
-    corpus = locate_shards(place, choices.subset)
-    return corpus if corpus and (choices.size or corpus.byte_count >= LARGE_BYTES) else None
+    choice = Choice(split=choices.split)
+    corpus = locate_shards(place, choices.subset, choice, say)
+    if corpus is None and choices.shards:
+        problem = (
+            f"{place} has no training shards, or mostly other files: shards are Parquet, Arrow or"
+            " JSON files, and `murmura new PATH --no-shards` reads other formats"
+        )
+        raise DataError(". ".join((problem, *_skipped_files(choice))))
+    if corpus is None or choices.shards or corpus.byte_count >= LARGE_BYTES:
+        return corpus
+    return corpus if choices.size and not corpus.formats <= _READ_WHOLE else None
 
 
 def survey_corpus(
     corpus: Located, choices: Choices, model: ModelFolder, say: Callable[[str], None]
 ) -> Dataset:
     """Read a sample, `say` what it has, and store the shard list. Raises DataError, NodeError."""
-    if choices.split:
-        raise ConfigError(
-            "shards always come from the training split",
-            "remove the split, or read the data whole with `murmura new PATH --no-shards`",
-        )
     if choices.validation == 0:
         raise DataError("shards need validation data: raise `murmura new PATH --validation SHARE`")
     context = model.limits.text
@@ -58,7 +69,7 @@ def survey_corpus(
         context = min(model.limits.conversation, context_for(model.spec.parameters))
     say(f"Reading a sample of {corpus.byte_count / 1e6:,.1f} MB of shards")
     found = _sample(corpus, choices, model, context)
-    for line in _summary(found, context):
+    for line in (*_summary(found, context), *_skipped_files(corpus.choice)):
         say(line)
     folder = store_created({SHARD_LIST: list_of(found.shards)})
     data = replace(found.data, shard_list=str(folder / SHARD_LIST))
@@ -73,13 +84,16 @@ def survey_corpus(
 
 def _sample(corpus: Located, choices: Choices, model: ModelFolder, context: int) -> ShardSurvey:
     encoder = TokenEncoder(model.spec, load_tokenizer(model.path), None)
+    options = reading_options("", choices)
     try:
         return survey_shards(
             corpus,
             encoder,
             context=context,
             held_out=choices.validation or 0.05,
-            column=reading_options("", choices).column or "text",
+            column=options.column or "text",
+            encoding=options.encoding,
+            downloads=Downloads(sample_folder(load({}).paths), keep_sample),
             subset=choices.subset,
         )
     except DataError as error:
@@ -104,10 +118,23 @@ def _summary(found: ShardSurvey, context: int) -> Iterator[str]:
         f"Training: an estimated {data.training_tokens:,} tokens per pass, packed into sequences"
         f" of {context:,}"
     )
-    yield f"Validation: {counted(data.held_out_sequences, 'sequence')} of these shards; other splits are not used"
+    yield f"Validation: {counted(data.held_out_sequences, 'sequence')} from {counted(data.held_out_shards, 'shard')}; other splits are not used"
     for problem in found.unreadable:
         yield f"Skipped: {problem}"
+    if failed := [source for source, is_tried in found.missing_sources if is_tried]:
+        yield f"Skipped: the other files named {listed(failed)}, since their sample is unreadable"
+    if unread := [source for source, is_tried in found.missing_sources if not is_tried]:
+        yield (
+            f"Not sampled: {listed(unread)}; these are trained on, with the estimate of other"
+            " sources, but give no validation text"
+        )
     if found.unusable_rows:
-        yield f"Skipped: {found.unusable_rows:,} rows of the sample have no text"
+        yield f"Skipped: {found.unusable_rows:,} rows of the sample have no text, or are malformed"
     advice = "; see `murmura run --shard-cache-mb N`" if found.cache_bytes > CACHE_BYTES else ""
     yield f"Disk: each node needs an estimated {found.cache_bytes / 1e6:,.1f} MB for shards{advice}"
+
+
+def _skipped_files(choice: Choice) -> Iterator[str]:
+    for reason, names in choice.skipped.items():
+        if names:
+            yield f"Skipped: {counted(len(names), 'file')} ({reason}): {listed(names)}"

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Final
 
 from murmura.node.host.config import load, settings_pinned
 from murmura.node.host.files import write_atomically
 from murmura.node.host.node_user import node_user
 from murmura.node.host.paths import Paths, make_private_dir
+from murmura.swarm.data.shards.cache import SAMPLE_FOLDER
+
+_CREATED: Final = "created"
 
 
 def store_created(files: Mapping[str, bytes]) -> Path:
@@ -20,12 +25,30 @@ def store_created(files: Mapping[str, bytes]) -> Path:
     for name, content in sorted(files.items()):
         digest.update(name.encode() + hashlib.sha256(content).digest())
     with as_state_owner() as paths:
-        folder = paths.state_dir.absolute() / "created" / digest.hexdigest()[:16]
+        folder = paths.state_dir.absolute() / _CREATED / digest.hexdigest()[:16]
         make_private_dir(paths.state_dir)
         make_private_dir(folder)
         for name, content in files.items():
             write_atomically(folder / name, content)
     return folder
+
+
+def sample_folder(paths: Paths) -> Path:
+    return paths.state_dir / _CREATED / SAMPLE_FOLDER
+
+
+def keep_sample(downloads: Sequence[Path]) -> None:
+    """Store downloaded shards in place of the last ones, if there is room. Raises NodeError."""
+    with as_state_owner() as paths:
+        folder = sample_folder(paths)
+        shutil.rmtree(folder, ignore_errors=True)
+        make_private_dir(paths.state_dir)
+        make_private_dir(folder)
+    for path in downloads:
+        with suppress(OSError), path.open("rb") as source, as_state_owner():
+            if 2 * os.fstat(source.fileno()).st_size < shutil.disk_usage(folder).free:
+                with (folder / path.name).open("wb") as target:
+                    shutil.copyfileobj(source, target)
 
 
 @contextmanager

@@ -95,7 +95,7 @@ def _open_model(choices: Choices, say: Callable[[str], None]) -> ModelFolder | N
 def _survey(
     place: str, choices: Choices, model: ModelFolder | None, say: Callable[[str], None]
 ) -> Findings:
-    if model and (corpus := find_corpus(place, choices, has_weights=model.has_weights)):
+    if model and (corpus := find_corpus(place, choices, has_weights=model.has_weights, say=say)):
         data = survey_corpus(corpus, choices, model, say)
     else:
         data = survey_examples(place, choices, model, say)

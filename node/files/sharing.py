@@ -20,6 +20,7 @@ from murmura.protocols.run import RunSpec, ShardsSpec
 from murmura.protocols.run.files import NamedFile, list_of
 from murmura.protocols.run.model import ModelDirectory
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.shards.cache import SAMPLE_FOLDER
 from murmura.swarm.data.shards.exchange import Members, ShardExchange
 from murmura.swarm.data.shards.feed import in_thread
 from murmura.swarm.data.shards.opening import SHARD_LIST, sources_of
@@ -69,6 +70,8 @@ def shard_exchange(transfers: Transfers, data: ShardsSpec) -> ShardExchange:
         uses_token=transfers.config.may_use_hub_token,
         download_bytes_max=transfers.config.fetch_max_mb * 10**6,
     )
+    if data.shard_list:  # the run was created on this machine
+        sources = replace(sources, sample=Path(data.shard_list).parent.parent / SAMPLE_FOLDER)
     members = Members(
         connected=transfers.shuffled_peers,
         is_private=transfers.membership.run_key is not None,

@@ -12,6 +12,7 @@ from murmura.protocols.schema import Natural, Positive, Range, SchemaError, Size
 
 HeldOut: TypeAlias = Annotated[float, Range(0.001, 0.5)]
 Sha256: TypeAlias = Annotated[str, Size(64, 64)]
+SAMPLED_SHARDS_MAX: Final = 128
 CodePage: TypeAlias = Literal[
     "", "cp1250", "cp1251", "cp1252", "cp1253", "cp1254", "cp1255", "cp1256", "cp1257", "cp1258",
     "cp437", "cp850", "cp852", "cp866", "cp874", "cp932", "cp949", "big5", "gb18030", "euc-jp",
@@ -267,9 +268,17 @@ HUB_NAME: Final = re.compile(r"\w[\w.-]{0,95}/\w[\w.-]{0,95}", re.ASCII)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardsSpec(DataSettings):
-    """Parquet or JSONL files that nodes fetch as they train. The hash covers their list."""
+    """Parquet, Arrow or JSON files that nodes fetch as they train. The hash covers their list."""
 
     LOCAL: ClassVar[tuple[str, ...]] = ("pattern", "shard_list")
+    ADDED: ClassVar[tuple[str, ...]] = (
+        "reader",
+        "encoding",
+        "train_split",
+        "sampled",
+        "sampled_tokens_per_mb",
+        "held_out_shards",
+    )
 
     is_text = True
     is_ordered = True
@@ -290,9 +299,9 @@ class ShardsSpec(DataSettings):
     column: Annotated[str, Size(1, 256)] = "text"
     """The column with the documents."""
     tokens_per_mb: Annotated[
-        dict[Annotated[str, Size(1, 16)], Annotated[int, Range(1, 1 << 32)]], Size(1, 16)
+        dict[Annotated[str, Size(1, 16)], Annotated[int, Range(1, 1 << 32)]], Size(1, 32)
     ]
-    """By format. A shard's further tokens are left out; fewer shorten its sequences."""
+    """By format, unless a sampled shard applies. A shard's further tokens are left out; fewer shorten its sequences."""
     training_tokens: Positive
     """Tokens in one pass."""
     held_out_sequences: Annotated[int, Range(1, 1 << 14)] = 64
@@ -301,8 +310,24 @@ class ShardsSpec(DataSettings):
     """Shards that are cached and shuffled together."""
     tokens_sha256: Annotated[str, Size(0, 64)] = ""
     """Hash of a tokenized sample, which nodes must reproduce."""
+    reader: Annotated[int, Range(1, 2)] = 1
+    """1 reads only Parquet, and JSON Lines in UTF-8 that is plain, gzip or zstd. 2 reads all formats."""
+    encoding: CodePage = ""
+    """Encoding of non-Unicode JSON files, with reader 2."""
+    train_split: _Column = ""
+    """The split to train on, or `all`. By default, the files that belong to no other split."""
+    sampled: Annotated[tuple[Natural, ...], Size(0, SAMPLED_SHARDS_MAX)] = ()
+    """Positions in the list of the shards that stand for their sources."""
+    sampled_tokens_per_mb: Annotated[
+        tuple[Annotated[int, Range(0, 1 << 32)], ...], Size(0, SAMPLED_SHARDS_MAX)
+    ] = ()
+    """For each of them, or 0 if it is unreadable."""
+    held_out_shards: Natural = 0
+    """The first N sampled shards share the validation sequences. With 0, one shard gives them."""
 
     def __post_init__(self) -> None:
+        if len(self.sampled_tokens_per_mb) != len(self.sampled):
+            raise SchemaError("sampled_tokens_per_mb", "must have an entry for each sampled shard")
         if self.hub and not HUB_NAME.fullmatch(self.hub):
             raise SchemaError("hub", "must be a dataset's name, as in owner/name")
         if self.hub and not re.fullmatch("[0-9a-f]{40}", self.revision):

@@ -12,8 +12,19 @@ from murmura.protocols.run.files import FILE_BYTES_MAX, NamedFile
 
 SHARD_LIST_BYTES_MAX: Final = 32 << 20
 """About 250,000 shards."""
-FORMATS: Final = ("parquet", "jsonl", "jsonl.gz", "jsonl.zst", "json.gz", "json.zst")
-"""File name endings. All but the first have one JSON object per line."""
+READER: Final = 2
+"""The `data.reader` of new runs."""
+FIRST_FORMATS: Final = ("parquet", "jsonl", "jsonl.gz", "jsonl.zst", "json.gz", "json.zst")
+"""Those of reader 1."""
+FORMATS: Final = (
+    *("parquet", "parquet.gzip", "pq", "arrow"),
+    *(
+        name + compression
+        for name in ("jsonl", "json", "ndjson")
+        for compression in ("", ".gz", ".zst", ".zstd", ".bz2", ".xz")
+    ),
+)
+"""File name endings."""
 _LINE: Final = re.compile(r"([0-9a-f]{64}) ([1-9][0-9]{0,13}) (.+)")
 _NAME_MAX: Final = 512
 

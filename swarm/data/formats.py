@@ -17,6 +17,8 @@ HEAD_BYTES: Final = 8192
 """Enough to detect the format. Git searches as far for zero bytes."""
 _PDF_MARK_WITHIN: Final = 1024
 """Some programs write a few lines before the PDF marker, and PDF readers search this far."""
+LFS_POINTER: Final = b"version https://git-lfs."
+LFS_PROBLEM: Final = "is a Git LFS pointer: fetch its content with `git lfs pull`"
 _GZIP: Final = b"\x1f\x8b"
 _PARQUET: Final = b"PAR1\x15"
 _MARKUP: Final = ("<!doctype html", "<html")

@@ -7,15 +7,24 @@ number of rows without text, or else `SEPARATOR` and why no machine can read the
 from __future__ import annotations
 
 import io
-import json
 import re
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, BinaryIO, Final, TypeAlias
 
-from murmura.swarm.data.errors import ContentError, ParserUnavailableError
-from murmura.swarm.data.parsers import arrow_problem, missing_package
+from murmura.protocols.run.data import ColumnsSpec
+from murmura.swarm.data.errors import ContentError, ParserUnavailableError, UnreadableError
+from murmura.swarm.data.examples.layout import Layouts
+from murmura.swarm.data.formats import LFS_POINTER, LFS_PROBLEM
+from murmura.swarm.data.parsers import arrow_problem
+from murmura.swarm.data.shard_rows import (
+    column_in,
+    json_object,
+    json_texts,
+    load_pyarrow,
+    missing_column,
+)
 
 SEPARATOR: Final = "\0"
 _PIECE_CHARACTERS: Final = 1 << 18
@@ -28,8 +37,55 @@ _RESOURCES: Final = re.compile("alloc|memory|resource|thread", re.IGNORECASE)
 Reader: TypeAlias = Callable[[BinaryIO, str, str], Iterator[str]]
 
 
+def read_json_shard(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
+    yield from _pieces(json_texts(file, encoding, Layouts(column, ColumnsSpec())), column)
+
+
+def read_table_shard(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
+    """Read Parquet or Arrow. Some writers store text as bytes."""
+    arrow = load_pyarrow()
+    try:
+        arrays = _arrays(file, Layouts(column, ColumnsSpec()))
+        cells = (cell.as_py() for array in arrays for cell in array)
+        texts = (c.decode(errors="replace") if isinstance(c, bytes) else c for c in cells)
+        yield from _pieces(texts, column)
+    except MemoryError as error:
+        raise UnreadableError(
+            "needs more memory than the parser has: write it with smaller row groups, such as"
+            " pyarrow's `row_group_size=100`, or as JSON Lines"
+        ) from error
+    except arrow.ArrowException as error:
+        raise arrow_problem(error) from error
+
+
+def _arrays(file: BinaryIO, layouts: Layouts) -> Iterator[Any]:
+    def column_of(schema: Any) -> str:
+        if column := column_in(tuple(schema.names), layouts):
+            return column
+        raise missing_column(tuple(schema.names), layouts)
+
+    arrow = load_pyarrow()
+    if _starts_with(file, b"ARROW1"):
+        table = arrow.ipc.open_file(file)
+        batches = map(table.get_batch, range(table.num_record_batches))
+    elif _starts_with(file, b"\xff\xff\xff\xff"):
+        batches = arrow.ipc.open_stream(file)
+    else:
+        table = arrow.parquet.ParquetFile(file, buffer_size=_BUFFER_BYTES, pre_buffer=False)
+        columns = [column_of(table.schema_arrow)]
+        batches = table.iter_batches(_BATCH_ROWS, columns=columns, use_threads=False)
+    return (batch[column_of(batch.schema)] for batch in batches)
+
+
+def _starts_with(file: BinaryIO, start: bytes) -> bool:
+    found = file.read(len(start))
+    file.seek(0)
+    return found == start
+
+
 def read_parquet_shard(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
-    arrow = _pyarrow()
+    """For runs with `data.reader = 1`."""
+    arrow = load_pyarrow()
     try:
         table = arrow.parquet.ParquetFile(file, buffer_size=_BUFFER_BYTES, pre_buffer=False)
         if column not in (names := table.schema_arrow.names):
@@ -41,28 +97,22 @@ def read_parquet_shard(file: BinaryIO, encoding: str, column: str) -> Iterator[s
 
 
 def read_jsonl_shard(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
-    is_zstd = file.read(len(_ZSTD)) == _ZSTD
-    file.seek(0)
-    lines = io.BufferedReader(_pyarrow().CompressedInputStream(file, "zstd")) if is_zstd else file
+    """For runs with `data.reader = 1`."""
+    is_zstd = _starts_with(file, _ZSTD)
+    lines = (
+        io.BufferedReader(load_pyarrow().CompressedInputStream(file, "zstd")) if is_zstd else file
+    )
     yield from _pieces(_values(lines, column), column)
 
 
 def _values(lines: Iterable[bytes], column: str) -> Iterator[object]:
     rows = objects = 0
-    for row in (_object(line) for line in lines if not line.isspace()):
+    for row in (json_object(line) for line in lines if not line.isspace()):
         rows += 1
         objects += row is not None
         yield row.get(column) if row else None
     if rows and not objects:
         raise ContentError("has no text (expected one JSON object per line)")
-
-
-def _object(line: bytes) -> dict[str, object] | None:
-    try:
-        row = json.loads(line)
-    except (ValueError, RecursionError):
-        return None
-    return row if isinstance(row, dict) else None
 
 
 def _pieces(values: Iterator[object], column: str) -> Iterator[str]:
@@ -81,21 +131,15 @@ def _pieces(values: Iterator[object], column: str) -> Iterator[str]:
             documents = []
             size = 0
     if unusable == rows:
-        raise ContentError(f"has no text in the column {column!r}")
+        raise ContentError(f"has no text in the column {column!r}" if rows else "has no rows")
     yield "".join(documents)
     yield f"{SEPARATOR}{unusable}"
 
 
-def _pyarrow() -> Any:
-    try:
-        import pyarrow.parquet
-    except Exception as error:  # a build for another NumPy raises ValueError
-        raise missing_package("pyarrow", "huggingface", error) from error
-    return pyarrow
-
-
 def _with_verdict(read: Reader, file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
     try:
+        if _starts_with(file, LFS_POINTER):
+            raise ContentError(LFS_PROBLEM)
         yield from read(file, encoding, column)
     except ContentError as error:
         yield f"{SEPARATOR}{error}"
@@ -113,10 +157,14 @@ def _is_damage(error: BaseException) -> bool:
         return False
     if isinstance(error, OSError):
         return error.errno is None  # from a decoder, and not from the system
-    return isinstance(error, EOFError | ValueError | zlib.error)
+    return (
+        isinstance(error, EOFError | ValueError | zlib.error) or type(error).__name__ == "LZMAError"
+    )
 
 
 SHARD_READERS: Final[dict[str, Reader]] = {
+    "json-shard": partial(_with_verdict, read_json_shard),
+    "table-shard": partial(_with_verdict, read_table_shard),
     "parquet-shard": partial(_with_verdict, read_parquet_shard),
     "jsonl-shard": partial(_with_verdict, read_jsonl_shard),
 }

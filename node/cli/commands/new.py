@@ -36,7 +36,7 @@ from murmura.protocols.run.traits import Feature, modes_with
 @click.option(
     "--shards/--no-shards",
     default=None,
-    help="Fetch Parquet or JSONL text during training."
+    help="Fetch Parquet, Arrow or JSON text during training."
     " [default: with --size, or from 32 MB for a --model without weights]",
 )
 @click.option(

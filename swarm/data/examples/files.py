@@ -22,11 +22,10 @@ from murmura.swarm.data.examples.layout import Layouts
 from murmura.swarm.data.examples.passages import passages_of
 from murmura.swarm.data.examples.row import Row, structured
 from murmura.swarm.data.examples.splits import suffix_of
-from murmura.swarm.data.formats import HEAD_BYTES, format_of, opened
+from murmura.swarm.data.formats import HEAD_BYTES, LFS_POINTER, LFS_PROBLEM, format_of, opened
 from murmura.swarm.data.parser_process import Parser
 from murmura.swarm.data.parsers import READERS
 
-_LFS_POINTER: Final = b"version https://git-lfs."
 _ESCAPED_BYTE: Final = re.compile("[\udc80-\udcff]")
 
 
@@ -70,8 +69,8 @@ def read_file(
 
 
 def _format(name: str, head: bytes) -> str:
-    if head.startswith(_LFS_POINTER):
-        raise UnreadableError("is a Git LFS pointer: fetch its content with `git lfs pull`")
+    if head.startswith(LFS_POINTER):
+        raise UnreadableError(LFS_PROBLEM)
     suffix = suffix_of(name)
     if suffix == ".arrow":
         raise UnreadableError("is an Arrow file: save it with `Dataset.to_parquet`")

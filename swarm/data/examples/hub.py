@@ -103,6 +103,14 @@ def _download(
         raise DataError(
             f"the dataset {name} has no data files in a supported format; loading scripts are never run"
         )
+    script = f"{name.partition('/')[2]}.py".lower().replace("-", "_")
+    has_script = any(file.lower().replace("-", "_") == script for file in sizes)
+    if has_script and not any(suffix_of(file) in TABLES for file in files):
+        raise DataError(
+            f"the dataset {name} has a loading script, which is never run, and no tables; its other"
+            f" files ({listed(files, 3)}) may only list the data: download the data itself, and pass"
+            " the directory"
+        )
     _check_space(name, str(commit), {file: sizes[file] for file in files})
     left = sorted(sizes.keys() - {*files, *filter(is_metadata, sizes)})
     for reason, names in (

@@ -14,6 +14,8 @@ from murmura.swarm.state.files import PARTIAL_SUFFIX
 
 FOLDER: Final = "shards"
 """In a run's directory."""
+SAMPLE_FOLDER: Final = "sampled-shards"
+"""The last downloads of `murmura new`, beside the directory of the shard list that it wrote."""
 SHARD: Final = ".shard"
 """Suffix of a verified download, which is kept for other members."""
 TEXT: Final = ".text"

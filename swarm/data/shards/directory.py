@@ -15,7 +15,7 @@ from murmura.protocols.run.shard_list import distinct
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.card import CARD
 from murmura.swarm.data.places import files_of, taken_literally
-from murmura.swarm.data.shards.selection import training_shards
+from murmura.swarm.data.shards.selection import Choice, training_shards
 
 _THREADS_MAX: Final = 8
 
@@ -23,11 +23,11 @@ KnownHashes: TypeAlias = dict[Path, tuple[tuple[int, int, int], str]]
 """Each file's inode, size and change time when it was read, and its hash."""
 
 
-def shard_paths(place: str, subset: str) -> dict[str, Path]:
+def shard_paths(place: str, subset: str, choice: Choice | None = None) -> dict[str, Path]:
     """Return the training shards of a file, directory or glob by name. Raises DataError, OSError."""
     paths = {name or path.name: path for name, path in files_of(taken_literally(place))}
     sizes = {name: path.stat().st_size for name, path in paths.items()}
-    return {name: paths[name] for name in training_shards(sizes, paths.get(CARD), subset)}
+    return {name: paths[name] for name in training_shards(sizes, paths.get(CARD), subset, choice)}
 
 
 def hashed(paths: Mapping[str, Path], known: KnownHashes | None = None) -> tuple[NamedFile, ...]:

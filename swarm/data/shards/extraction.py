@@ -9,7 +9,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from murmura.protocols.run.shard_list import format_of
+from murmura.protocols.run.shard_list import READER, format_of
 from murmura.swarm.data.errors import ContentError
 from murmura.swarm.data.parser_process import Parser
 from murmura.swarm.data.shard_readers import SEPARATOR
@@ -21,7 +21,14 @@ _BOUNDARIES: Final = (re.compile(rb"(?<=\0)| "), re.compile(rb"[^\x80-\xbf]"))
 
 
 def extract(
-    source: Path, target: Path, *, name: str, column: str, growing: Callable[[int], None]
+    source: Path,
+    target: Path,
+    *,
+    name: str,
+    column: str,
+    growing: Callable[[int], None],
+    encoding: str = "",
+    reader: int = READER,
 ) -> int:
     """Write a shard's documents, and count its rows without text. Raises UnreadableError, OSError.
 
@@ -29,11 +36,15 @@ def extract(
       name: the shard's name in the list, which gives its format.
       growing: called with the target's next size. It may raise.
     """
-    form = "parquet-shard" if format_of(name) == "parquet" else "jsonl-shard"
+    is_json = "json" in format_of(name)
+    if reader == 1:
+        form = "jsonl-shard" if is_json else "parquet-shard"
+    else:
+        form = "json-shard" if is_json else "table-shard"
     size = unusable = 0
     with (
         Parser() as parser,
-        closing(parser.pieces(source, form, column=column)) as pieces,
+        closing(parser.pieces(source, form, encoding=encoding, column=column)) as pieces,
         replacing(target) as file,
     ):
         for piece in pieces:

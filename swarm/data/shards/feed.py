@@ -37,7 +37,7 @@ _SPOT_PAIRS_MAX: Final = 8
 _NAMED_MAX: Final = 3
 _LEFT_OUT_SHARE: Final = 0.15
 _LEFT_OUT_TOKENS: Final = 1 << 20
-"""The operator is warned beyond both of these."""
+"""The operator is warned beyond both of these, or beyond the share after half a pass."""
 
 FromMembers: TypeAlias = Callable[[NamedFile, Path], Awaitable[None]]
 """Downloads a shard to a path. Raises DataError."""
@@ -352,11 +352,12 @@ def _unreadable_warning(text: ShardedText) -> str:
 
 
 def _left_out_warning(text: ShardedText) -> str:
-    if text.tokens_left_out < max(_LEFT_OUT_TOKENS, _LEFT_OUT_SHARE * text.tokens_read):
+    least = min(_LEFT_OUT_TOKENS, _LEFT_OUT_SHARE * text.order.pass_rows * text.context / 2)
+    if text.tokens_left_out < max(least, _LEFT_OUT_SHARE * text.tokens_read):
         return ""
     share = text.tokens_left_out / text.tokens_read
     return (
-        f"the shards have more tokens than data.tokens_per_mb allows for, so {share:.0%} of"
+        f"the shards have more tokens than their sample suggested, so {share:.0%} of"
         " those read here were left out of their pass"
     )
 

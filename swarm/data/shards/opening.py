@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import hashlib
+from collections import Counter
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -24,8 +26,9 @@ from murmura.swarm.data.shards.cache import FOLDER, Cache
 from murmura.swarm.data.shards.directory import KnownHashes, hashed, root_of, shard_paths
 from murmura.swarm.data.shards.extraction import read_parts
 from murmura.swarm.data.shards.hub import HubDataset
-from murmura.swarm.data.shards.order import Order
+from murmura.swarm.data.shards.order import Block, Order
 from murmura.swarm.data.shards.packing import Tokens
+from murmura.swarm.data.shards.selection import Choice
 from murmura.swarm.data.shards.store import Sources, Store, UnreadableShardError
 from murmura.swarm.data.shards.text import ShardedText
 from murmura.swarm.state.files import replacing, write_all
@@ -72,8 +75,12 @@ def rebuilt_list(
     """Ask the Hub for the list, or else hash a whole copy. Raises DataError."""
     if hub is None and not place:
         raise DataError(f"this run's shards are not on this machine: point {DATA_SETTING} at them")
+    choice = Choice(split=data.train_split, reader=data.reader)
     try:
-        shards = hub.shards(data.subset) if hub else hashed(shard_paths(place, data.subset), known)
+        if hub:
+            shards = hub.shards(data.subset, choice)
+        else:
+            shards = hashed(shard_paths(place, data.subset, choice), known)
     except OSError as error:
         raise DataError(f"cannot read {error.filename}: {error.strerror}") from error
     raw = list_of(shards)
@@ -142,6 +149,8 @@ class Opening:
                 sources,
                 Cache(folder / FOLDER, cache_bytes, reserved_bytes),
                 column=data.column,
+                encoding=data.encoding,
+                reader=data.reader,
             )
         except OSError as error:
             raise DataError(f"cannot store the run's shards: {error.strerror}") from error
@@ -172,6 +181,8 @@ class Opening:
                 self._check_tokenizer(text.store.text_path(block.shard))
             if len(self.missing) == 1:
                 text.validation = [*self._rows, *rows]
+                if self._data.held_out_shards:
+                    text.validation = _interleaved(text.validation, text.order.validation)
                 self._save_validation()
         except OSError as error:
             raise DataError(f"cannot store the validation rows: {error.strerror}") from error
@@ -215,6 +226,14 @@ class Opening:
             write_all(
                 file, save({"tokens": np.concatenate(rows), "ends": ends, "skipped": skipped})
             )
+
+
+def _interleaved(rows: Sequence[Tokens], blocks: Sequence[Block]) -> list[Tokens]:
+    """Spread each shard's rows evenly, because an evaluation may read only the first ones."""
+    places = [(block.shard, block.first + row) for block in blocks for row in range(block.rows)]
+    counts = Counter(shard for shard, _ in places)
+    shares = [(row + 0.5) / counts[shard] for shard, row in places]
+    return [rows[index] for index in np.argsort(shares, kind="stable")]
 
 
 def _stored_validation(path: Path) -> tuple[list[Tokens], set[int]]:

@@ -1,18 +1,18 @@
 """The training order of a corpus: a pure function of the run and the sizes in its shard list.
 
-Nobody knows a shard's tokens before reading it, so each is allotted rows by its size.
+Nobody knows a shard's tokens before reading it, so each is allotted rows by its size and source.
   - A *block* is a stretch of one shard's text, which is tokenized at once and packed into its rows.
   - A pass shuffles the shards, and takes `data.mix` of them at a time as a *window*.
   - A window shuffles its blocks, and then the rows within each *group* of blocks.
 So each row has one position per pass, and consecutive positions need few shards and blocks.
-The validation rows are at the start of the first shards, and are in no pass.
+The validation rows are at the start of a few shards, and are in no pass.
 An unreadable shard keeps its positions, because nobody knows of it beforehand. Another fills them.
 """
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -21,9 +21,9 @@ from numpy.typing import NDArray
 
 from murmura.protocols.run.data import ShardsSpec
 from murmura.protocols.run.files import NamedFile
-from murmura.protocols.run.shard_list import format_of
 from murmura.swarm.data.corpus.order import permutation
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.shards.mixture import allotted_rows, validation_quotas
 
 BLOCK_TOKENS: Final = 1 << 16
 """About a hundred web pages, and 0.2 s of tokenizing."""
@@ -49,15 +49,8 @@ class _Window:
     """Rows before each group, and finally all rows."""
 
 
-def rows_of(shard: NamedFile, data: ShardsSpec, context: int) -> int:
-    """Return the rows that are allotted to a shard. Raises DataError."""
-    if (density := data.tokens_per_mb.get(format_of(shard.name))) is None:
-        raise DataError(f"data.tokens_per_mb has no entry for the format of {shard.name}")
-    return max(1, shard.byte_count * density // (1_000_000 * context))
-
-
 def first_shards(count: int) -> NDArray[np.intp]:
-    """Return the order in which shards give validation rows. A run with seed 0 starts with them."""
+    """Return the order in which shards are sampled. A run with seed 0 starts with them."""
     return permutation(count, "0:shards:0")
 
 
@@ -80,7 +73,7 @@ class Order:
         self._mix = data.mix
         self._seed = seed
         self._block_rows = max(1, BLOCK_TOKENS // context)
-        self.shard_rows = [rows_of(shard, data, context) for shard in shards]
+        self.shard_rows = allotted_rows(shards, data, context)
         if data.mix * max(self.shard_rows) > _WINDOW_BLOCKS_MAX * self._block_rows:
             raise DataError("the corpus has a shard that is too large: split it into smaller files")
         self.pass_rows = sum(self.shard_rows) - data.held_out_sequences
@@ -90,7 +83,8 @@ class Order:
                 f" and {data.held_out_sequences:,} are needed for validation"
             )
         self._training_rows = np.array(self.shard_rows, np.int64)
-        self.validation = tuple(self._hold_out(data.held_out_sequences, unreadable))
+        quotas = validation_quotas(shards, data, self.shard_rows)
+        self.validation = tuple(self._hold_out(data.held_out_sequences, quotas, unreadable))
         if self._training_rows.sum() != self.pass_rows:
             raise DataError("the corpus has too little readable text")
         self.windows_per_pass = -(-int(np.count_nonzero(self._training_rows)) // data.mix)
@@ -144,14 +138,21 @@ class Order:
         offset = min((block.shard + block.first) % available, available - rows)
         return Block(shard, self.shard_rows[shard] - available + offset, rows, block.window)
 
-    def _hold_out(self, missing: int, unreadable: Collection[int]) -> Iterator[Block]:
-        for shard in map(int, first_shards(len(self.shard_rows))):
+    def _hold_out(
+        self, missing: int, quotas: Mapping[int, int], unreadable: Collection[int]
+    ) -> Iterator[Block]:
+        """Take the quotas, and any remainder from the first shards."""
+        others = [(int(shard), missing) for shard in first_shards(len(self.shard_rows))]
+        for shard, quota in (*quotas.items(), *others):
+            if not missing:
+                return
             if shard in unreadable:
                 continue
-            if not (rows := min(missing, self.shard_rows[shard])):
-                return
+            available = int(self._training_rows[shard])
+            rows = min(missing, quota, available)
+            start = self.shard_rows[shard] - available
             for first in range(0, rows, self._block_rows):
-                yield Block(shard, first, min(self._block_rows, rows - first), -1)
+                yield Block(shard, start + first, min(self._block_rows, rows - first), -1)
             self._training_rows[shard] -= rows
             missing -= rows
 

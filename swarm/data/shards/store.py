@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import logging
+import shutil
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from murmura.protocols.run.files import NamedFile
+from murmura.protocols.run.shard_list import READER
 from murmura.swarm.data.errors import ContentError, DataError, UnreadableError
 from murmura.swarm.data.shards.cache import SHARD, TEXT, Cache
 from murmura.swarm.data.shards.directory import sha256_of
@@ -39,18 +41,29 @@ class Sources:
     hub: HubDataset | None = None
     download_bytes_max: int = 1 << 62
     """Per shard."""
+    sample: Path | None = None
+    """The directory with the downloads of `murmura new`, which are moved from there."""
 
 
 class Store:
     """Shards are given by their index. Methods block, unless they say otherwise."""
 
     def __init__(
-        self, shards: Sequence[NamedFile], sources: Sources, cache: Cache, *, column: str
+        self,
+        shards: Sequence[NamedFile],
+        sources: Sources,
+        cache: Cache,
+        *,
+        column: str,
+        encoding: str = "",
+        reader: int = READER,
     ) -> None:
         self.shards = shards
         self.cache = cache
         self._sources = sources
         self._column = column
+        self._encoding = encoding
+        self._reader = reader
         self._by_hash = {shard.sha256: shard for shard in shards}
         self.is_stopped = False
         """Setting it makes a fetch fail soon."""
@@ -118,7 +131,13 @@ class Store:
 
             try:
                 unusable = extract(
-                    source, target, name=file.name, column=self._column, growing=growing
+                    source,
+                    target,
+                    name=file.name,
+                    column=self._column,
+                    growing=growing,
+                    encoding=self._encoding,
+                    reader=self._reader,
                 )
             except UnreadableError as error:
                 # The copy may have changed while it was read.
@@ -147,6 +166,9 @@ class Store:
         file = self.shards[shard]
         problems = []
         download, *own = self.copies_of(file.sha256)
+        with suppress(OSError):
+            if (sample := self._sources.sample) and (sample / download.name).exists():
+                shutil.move(sample / download.name, self.reserve(shard, keep, is_early=is_early))
         if not _fault(download, file):
             return download
         download.unlink(missing_ok=True)

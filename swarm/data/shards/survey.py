@@ -5,30 +5,26 @@ from __future__ import annotations
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
 from murmura.protocols.run import ShardsSpec
-from murmura.protocols.run.data import HUB_NAME
+from murmura.protocols.run.data import HUB_NAME, CodePage
 from murmura.protocols.run.files import NamedFile, digest_of, list_of
-from murmura.protocols.run.shard_list import SHARD_LIST_BYTES_MAX, format_of
+from murmura.protocols.run.shard_list import READER, SHARD_LIST_BYTES_MAX, format_of
 from murmura.swarm.data.corpus.encoding import TokenEncoder
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.shards.cache import Cache
+from murmura.swarm.data.shards.cache import SHARD, Cache
 from murmura.swarm.data.shards.directory import hashed, root_of, shard_paths
 from murmura.swarm.data.shards.extraction import read_parts
 from murmura.swarm.data.shards.hub import HubDataset
+from murmura.swarm.data.shards.mixture import allotted_rows
 from murmura.swarm.data.shards.opening import encode_documents, tokens_digest
-from murmura.swarm.data.shards.order import first_shards, rows_of
+from murmura.swarm.data.shards.sampling import Sample
+from murmura.swarm.data.shards.selection import Choice
 from murmura.swarm.data.shards.store import Sources, Store, UnreadableShardError
 
-_SAMPLED_SHARDS: Final = 4
-_SAMPLED_BYTES: Final = 128 << 20
-"""Limits on the sample. It has one shard of each format in any case."""
-_UNREADABLE_MAX: Final = 32
-"""Per format. This many suggest a wrong column, and the rest of the corpus is not downloaded."""
 _PARTS: Final = 32
 _PART_BYTES: Final = 16 << 10
 """What is tokenized of each sampled shard."""
@@ -47,6 +43,17 @@ class Located:
     hashed: Callable[[], tuple[NamedFile, ...]]
     pattern: str = ""
     hub: HubDataset | None = None
+    formats: frozenset[str] = frozenset()
+    choice: Choice = field(default_factory=Choice)
+
+
+@dataclass(frozen=True, slots=True)
+class Downloads:
+    """Where sampled shards from the Hub wait for the run."""
+
+    folder: Path
+    keep: Callable[[Sequence[Path]], None]
+    """Replaces the directory's files with copies of these."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,23 +67,35 @@ class ShardSurvey:
     """What a node needs at least, if it downloads the shards."""
     unreadable: tuple[str, ...] = ()
     """What is wrong with each shard that the sample passed over."""
+    missing_sources: tuple[tuple[str, bool], ...] = ()
+    """See `Sample.missing_sources`."""
 
 
-def locate_shards(place: str, subset: str) -> Located | None:
+def locate_shards(
+    place: str, subset: str, choice: Choice | None = None, say: Callable[[str], None] | None = None
+) -> Located | None:
     """Return the corpus at a path or at `owner/name[@revision]`; None for other data. Raises DataError."""
+    choice = choice or Choice()
     name, _, revision = place.partition("@")
     if HUB_NAME.fullmatch(name) and not (format_of(name) or Path(name).parent.is_dir()):
-        hub = HubDataset(name, revision).pinned()
-        shards = hub.shards(subset)
+        hub = HubDataset(name, revision, say=say).pinned()
+        shards = hub.shards(subset, choice)
         size = sum(shard.byte_count for shard in shards)
-        return Located(size, lambda: shards, hub=hub) if shards else None
+        formats = frozenset(format_of(shard.name) for shard in shards)
+        return Located(size, lambda: shards, "", hub, formats, choice) if shards else None
     pattern = str(Path(place).expanduser().absolute())
     try:
-        paths = shard_paths(pattern, subset)
+        paths = shard_paths(pattern, subset, choice)
         size = sum(path.stat().st_size for path in paths.values())
     except OSError as error:
         raise DataError(f"cannot read {error.filename}: {error.strerror}") from error
-    return Located(size, lambda: hashed(paths), pattern) if paths else None
+
+    def listed() -> tuple[NamedFile, ...]:
+        choice.note_copies(paths, found := hashed(paths))
+        return found
+
+    formats = frozenset(map(format_of, paths))
+    return Located(size, listed, pattern, None, formats, choice) if paths else None
 
 
 def survey_shards(
@@ -87,6 +106,8 @@ def survey_shards(
     held_out: float,
     column: str,
     subset: str,
+    encoding: CodePage = "",
+    downloads: Downloads | None = None,
 ) -> ShardSurvey:
     """Write the `[data]` table, with at most the share `held_out` for validation.
 
@@ -96,22 +117,22 @@ def survey_shards(
     hub = corpus.hub
     if len(list_of(shards)) > SHARD_LIST_BYTES_MAX:
         raise DataError(f"{len(shards):,} shards are too many: merge them, or choose a subset")
-    sizes, texts, tokens = Counter[str](), Counter[str](), Counter[str]()  # by format
     with tempfile.TemporaryDirectory(prefix="murmura-survey-") as folder:
-        sources = Sources(own=None if hub else root_of(corpus.pattern), hub=hub)
-        store = Store(shards, sources, Cache(Path(folder), 1 << 62), column=column)
-        sample = _sample(store)
-        for index in sample:
-            shard = shards[index]
-            path = store.fetch(index, ())
-            sizes[format_of(shard.name)] += shard.byte_count
-            tokens[format_of(shard.name)] += _estimate_tokens(encoder, path)
-            texts[format_of(shard.name)] += path.stat().st_size
-        digest = tokens_digest(encoder, store.text_path(sample[0]))
+        own = None if hub else root_of(corpus.pattern)
+        sources = Sources(own=own, hub=hub, sample=downloads.folder if hub and downloads else None)
+        cache = Cache(Path(folder), 1 << 62)
+        store = Store(shards, sources, cache, column=column, encoding=encoding)
+        meter = _Meter(store, encoder)
+        try:
+            sample = Sample(shards, meter.density)
+        finally:
+            if hub and downloads:
+                downloads.keep(list(cache.folder.glob(f"*{SHARD}")))
+    if not sample.densities:
+        raise _nothing_readable(store)
     largest = max(shard.byte_count for shard in shards)
-    for shard in shards:
-        sizes.setdefault(format_of(shard.name), 1)  # a format without any readable shard
-    longest = max(s.byte_count * texts[f] // sizes[f] for s in shards for f in [format_of(s.name)])
+    longest = max(map(meter.text_bytes, shards))
+    formats = sorted({format_of(shard.name) for shard in shards})
     data = ShardsSpec(
         kind="shards",
         sha256=digest_of(shards),
@@ -120,49 +141,65 @@ def survey_shards(
         revision=hub.revision if hub else "",
         subset=subset,
         column=column,
-        tokens_per_mb={f: max(1, int(_FILL * 1e6 * tokens[f] / sizes[f])) for f in sorted(sizes)},
+        tokens_per_mb={form: meter.mean_density(form) for form in formats},
         training_tokens=1,
         mix=2 if largest > _LARGE_SHARD_BYTES else 4,
-        tokens_sha256=digest,
+        tokens_sha256=meter.digest,
+        reader=READER,
+        encoding=encoding,
+        train_split=corpus.choice.split,
+        sampled=(*sample.densities, *sample.unreadable),
+        sampled_tokens_per_mb=(*sample.densities.values(), *[0] * len(sample.unreadable)),
+        held_out_shards=sample.held_out_shards,
     )
     return ShardSurvey(
         data=_split(data, shards, context, held_out),
         shards=shards,
-        sampled=len(sample),
+        sampled=len(sample.densities),
         unusable_rows=store.unusable_rows,
         cache_bytes=largest + longest * min(data.mix, len(shards)),
         unreadable=tuple(store.unreadable.values()),
+        missing_sources=tuple(sample.missing_sources()),
     )
 
 
-def _sample(store: Store) -> list[int]:
-    """Fetch readable shards, starting with the first validation shard. Raises DataError."""
-    chosen: list[int] = []
-    formats = set()
-    size = 0
-    for index in map(int, first_shards(len(store.shards))):
-        shard = store.shards[index]
-        form = format_of(store.shards[index].name)
-        fits = len(chosen) < _SAMPLED_SHARDS and size + shard.byte_count <= _SAMPLED_BYTES
-        if form in formats and (not fits or _is_exhausted(store, form)):
-            continue
-        if _is_exhausted(store, form):
-            raise _nothing_readable(store)
-        with suppress(UnreadableShardError):
-            store.fetch(index, ())
-            chosen.append(index)
-            formats.add(form)
-            size += shard.byte_count
-    if not chosen:
-        raise _nothing_readable(store)
-    return chosen
+class _Meter:
+    """Measures shards, and keeps the sums for each format."""
+
+    def __init__(self, store: Store, encoder: TokenEncoder) -> None:
+        self._store = store
+        self._encoder = encoder
+        self._sizes = Counter[str]()
+        self._texts = Counter[str]()
+        self._tokens = Counter[str]()
+        self.digest = ""
+        """Of the first readable shard."""
+
+    def density(self, index: int) -> int:
+        try:
+            path = self._store.fetch(index, ())
+        except UnreadableShardError:
+            return 0
+        shard = self._store.shards[index]
+        form = format_of(shard.name)
+        tokens = _estimate_tokens(self._encoder, path)
+        self._sizes[form] += shard.byte_count
+        self._texts[form] += path.stat().st_size
+        self._tokens[form] += tokens
+        self.digest = self.digest or tokens_digest(self._encoder, path)
+        path.unlink()
+        return _density(tokens, shard.byte_count)
+
+    def mean_density(self, form: str) -> int:
+        return _density(self._tokens[form], self._sizes[form])
+
+    def text_bytes(self, shard: NamedFile) -> int:
+        form = format_of(shard.name)
+        return shard.byte_count * self._texts[form] // max(1, self._sizes[form])
 
 
-def _is_exhausted(store: Store, form: str) -> bool:
-    """Tell whether too many shards of a format were unreadable to try another."""
-    failed = (store.shards[index] for index in store.unreadable)
-    sizes = [shard.byte_count for shard in failed if format_of(shard.name) == form]
-    return len(sizes) >= _UNREADABLE_MAX or (len(sizes) > 1 and sum(sizes) > _SAMPLED_BYTES)
+def _density(tokens: int, byte_count: int) -> int:
+    return min(1 << 32, max(1, int(_FILL * 1e6 * tokens / max(1, byte_count))))
 
 
 def _nothing_readable(store: Store) -> DataError:
@@ -181,7 +218,7 @@ def _estimate_tokens(encoder: TokenEncoder, path: Path) -> int:
 def _split(
     data: ShardsSpec, shards: Sequence[NamedFile], context: int, held_out: float
 ) -> ShardsSpec:
-    rows = sum(rows_of(shard, data, context) for shard in shards)
+    rows = sum(allotted_rows(shards, data, context))
     limits = int(held_out * rows), _VALIDATION_TOKENS // context, _VALIDATION_SEQUENCES
     if rows <= (validation := max(1, min(limits))):
         raise DataError(f"the corpus is too small for sequences of {context} tokens")

@@ -1,7 +1,8 @@
 """The Modelfile beside a GGUF export.
 
-ollama ignores the file's Jinja template, or replaces it with a similar one of its own that lacks the
-default system message. So the run's chat format is written as a Go template.
+ollama may replace the file's Jinja template with a similar one of its own that lacks the default
+system message. So the run's chat format is also written as a Go template. Which of the two ollama
+uses depends on its version and on `OLLAMA_GO_TEMPLATE`, so they must give the same prompt.
 """
 
 from __future__ import annotations

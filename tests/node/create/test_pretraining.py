@@ -1,6 +1,10 @@
 """`murmura new --size`, the recipe from scratch, and runs on shards."""
 
+import re
 import tomllib
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 from click.testing import CliRunner
@@ -11,7 +15,12 @@ from murmura.node.create import corpus as corpus_module
 from murmura.node.create import scaling_rules
 from murmura.node.create.architecture import llama_of_size
 from murmura.node.errors import ConfigError
+from murmura.node.files.sharing import shard_exchange
+from murmura.node.host.config import NodeConfig
 from murmura.protocols.run import run_from_plain
+from murmura.swarm.data.shards.cache import Cache
+from murmura.swarm.data.shards.opening import stored_list
+from murmura.swarm.data.shards.store import Store
 from murmura.swarm.kinds.opening import open_text
 from tests.swarm.data.shards.conftest import serve as serve
 from tests.swarm.data.shards.corpora import (
@@ -120,7 +129,7 @@ def test_a_config_without_weights_gets_shards_only_for_much_data(tmp_path, token
 @pytest.mark.slow
 def test_bad_input_is_named(tmp_path, tokenizer):
     corpus = write_corpus(tmp_path / "c", 1)
-    with pytest.raises(ConfigError, match=r"no text in the column 'body'.*--column NAME"):
+    with pytest.raises(ConfigError, match=r"no column 'body'.*--column NAME"):
         new_run(corpus, tokenizer, column="body")
     with pytest.raises(ConfigError, match=r"tokenizer\.json"):
         new_run(corpus, corpus)
@@ -130,6 +139,43 @@ def test_bad_input_is_named(tmp_path, tokenizer):
         new_run(corpus, tokenizer, context=8192)
 
 
-def test_another_split_is_refused_for_shards(tmp_path, tokenizer):
-    with pytest.raises(ConfigError, match="training split"):
-        new_run(write_corpus(tmp_path / "c", 1), tokenizer, split="test")
+@pytest.mark.slow
+def test_shards_take_a_split_and_an_encoding_and_omissions_are_named(tmp_path, tokenizer, capsys):
+    corpus = write_corpus(tmp_path / "c", 1)
+    for name in ("extra-0.json", "extra-1.json"):
+        (corpus / name).write_text("[" + '{"text": "Grüße"}, ' * 300 + "{}]", "cp1252")
+    _, run = new_run(corpus, tokenizer, split="extra", encoding="cp1252", shards=True)
+    said = capsys.readouterr().err
+    assert re.search(r"not in the training split.*part-0", said)
+    assert re.search(r"a copy of another.*extra-1", said)
+    text = open_text(replace(run, data=replace(run.data, shard_list="")))
+    assert text.store.text_path(0).read_text() == "Grüße\0" * 300
+
+
+@pytest.mark.slow
+def test_the_first_validation_rows_are_of_all_sources(tmp_path, tokenizer):
+    for letter in "XZ":
+        write_shard(tmp_path / "c" / letter / "0.jsonl", [letter * 200] * 40)
+    first, second = open_text(new_run(tmp_path / "c", tokenizer)[1]).validation_rows(2)
+    assert first[9] != second[9]
+
+
+@pytest.mark.slow
+def test_a_sample_survives_a_broken_download_and_is_kept(tmp_path, tokenizer, serve, monkeypatch):
+    def recover(seconds):
+        hub.is_down = not hub.is_down  # the second attempt gets a 503
+        hub.bytes_left = 1 << 40
+
+    hub = serve(write_corpus(tmp_path / "c", 1))
+    hub.bytes_left = 100
+    clock = SimpleNamespace(sleep=recover, monotonic=lambda: 0.0)
+    monkeypatch.setattr("murmura.swarm.data.shards.hub.time", clock)
+    with pytest.raises(ConfigError, match="no column 'body'"):
+        new_run(NAME, tokenizer, column="body")
+    _, run = new_run(NAME, tokenizer)
+    transfers = mock.Mock(config=NodeConfig(), data_place="")
+    sources = shard_exchange(transfers, run.data).sources
+    cache = Cache(tmp_path / "cache", 10**8)
+    Store(stored_list(run.data, tmp_path), sources, cache, column="text").fetch(0, ())
+    assert len(hub.downloads) == 2
+    assert not list(sources.sample.iterdir())

@@ -152,3 +152,11 @@ def test_a_revision_comes_from_the_name_or_the_run_file(hub):
 def test_a_gated_repository_names_the_token(hub, fetch):
     with pytest.raises(DataError, match=r"accept its licence.*HF_TOKEN"):
         fetch("port/gated")
+
+
+def test_the_lists_beside_a_loading_script_are_not_taken_for_the_data(hub):
+    hub.files = {"ferries.py": "", "urls/v1.txt": "part-0.json.gz\n"}
+    with pytest.raises(DataError, match=r"loading script.*urls/v1\.txt"):
+        locate("port/ferries")
+    hub.files["rows.jsonl"] = jsonl(QA)
+    assert Path(locate("port/ferries"), "rows.jsonl").exists()

@@ -52,7 +52,7 @@ def test_a_copy_that_changes_while_it_is_read_is_not_skipped(tmp_path, monkeypat
     monkeypatch.setattr("murmura.swarm.data.shards.store.extract", truncating)
     folder = write_corpus(tmp_path / "c", 1)
     store = store_of(folder, own=folder)
-    with pytest.raises(DataError, match="has no text"):
+    with pytest.raises(DataError, match="is not valid JSON"):
         store.fetch(0, ())
     assert not store.unreadable
 

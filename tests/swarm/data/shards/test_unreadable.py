@@ -2,6 +2,7 @@
 
 import errno
 import io
+import re
 from dataclasses import replace
 from unittest import mock
 
@@ -31,6 +32,7 @@ from tests.swarm.data.shards.corpora import (
 from tests.swarm.data.shards.test_feed import Members, feeding, one_pass
 
 SHARDS = 6
+UNSAMPLED = {"reader": 1, "sampled": (), "sampled_tokens_per_mb": (), "held_out_shards": 0}
 
 
 @pytest.mark.parametrize(
@@ -89,13 +91,14 @@ def corpus(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_members_agree_whichever_shard_they_meet_first(corpus, tokenizer, tmp_path):
+@pytest.mark.parametrize("keys", [{}, UNSAMPLED], ids=["sampled", "stored"])
+def test_members_agree_whichever_shard_they_meet_first(corpus, tokenizer, tmp_path, keys):
     paths = [corpus / f"part-{shard}.jsonl.gz" for shard in first_shards(SHARDS)]
     for path in paths[0], paths[3]:  # the first would give the validation rows
         path.write_bytes(path.read_bytes()[:-40])
     write_shard(paths[2], [])
     _, run = new_run(corpus, tokenizer)
-    run = replace(run, data=replace(run.data, mix=1))
+    run = replace(run, data=replace(run.data, mix=1, **keys))
 
     async def read(feed, text):
         rows = await one_pass(feed, text, cache_bytes=10**8)
@@ -127,7 +130,7 @@ def test_a_corpus_without_readable_text_is_refused(corpus, tokenizer):
     _, run = new_run(corpus, tokenizer)
     with pytest.raises(DataError, match=r"too little readable text: the shard part-.*'body'"):
         open_text(replace(run, data=replace(run.data, column="body")))
-    with pytest.raises((DataError, NodeError), match=r"part-.*'body', and 5 more"):
+    with pytest.raises((DataError, NodeError), match=r"part-.*'body'.*, and 5 more"):
         new_run(corpus, tokenizer, column="body")
 
 
@@ -137,6 +140,7 @@ def test_a_pipeline_passes_an_unreadable_shard(corpus, tokenizer, tmp_path):
     path = corpus / f"part-{first_shards(SHARDS)[1]}.jsonl.gz"
     path.write_bytes(path.read_bytes()[:-40])
     text, _ = new_run(corpus, tokenizer, size=50_000, stages=2, passes=0.2)
+    text = re.sub(r"(?m)^(sampled|held_out_shards).*", "", text)  # the shard keeps all its rows
 
     async def main():
         with trio.fail_after(PATIENCE_S):

@@ -30,14 +30,15 @@ AWKWARD = (
 )
 
 
-@pytest.fixture(scope="module")
-def ollama(tmp_path_factory):
+@pytest.fixture(scope="module", params=["1", "0"], ids=["modelfile", "gguf"])
+def ollama(request, tmp_path_factory):
     """Yield a function that creates a model from a Modelfile and returns its chat function."""
     with socket.create_server(("127.0.0.1", 0)) as free:
         address = f"127.0.0.1:{free.getsockname()[1]}"
     home = str(tmp_path_factory.mktemp("ollama"))
     # The proxy keeps the server's own look-ups on loopback.
     settings = {"OLLAMA_HOST": address, "OLLAMA_NO_CLOUD": "1", "HTTPS_PROXY": f"http://{address}"}
+    settings["OLLAMA_GO_TEMPLATE"] = request.param
     environment = {"PATH": os.environ["PATH"], "HOME": home, **settings}
 
     def create(modelfile):
@@ -71,7 +72,7 @@ def ollama(tmp_path_factory):
 
 
 @pytest.mark.parametrize("family", ["smollm2", "llama3", "mistral", "qwen3", "awkward"])
-def test_the_modelfile_keeps_the_template(ollama, tmp_path, family):
+def test_both_templates_give_the_prompt_of_training(ollama, tmp_path, family):
     base = write_family("smollm2" if family == "awkward" else family, tmp_path / "base")
     if family == "awkward":
         (base / "chat_template.jinja").write_text(AWKWARD)
