@@ -17,7 +17,7 @@ def _set(text: str) -> frozenset[str]:
 LINKING: Final = tuple(
     _set(f"{words} = ( )")
     for words in (
-        "a an the it its s they this that there we you is are was were be has have do does will"
+        "a an the it its s they this that there we you is are was were be has have do does"
         " in on at of by as so thus therefore answer result option final correct total equals"
         " called named known located made written costs",
         "der die das ein eine es sie ist sind war hat gibt in im am also antwort lautet kostet",
@@ -36,7 +36,7 @@ LINKING: Final = tuple(
         "यह वह है हैं में उत्तर",
         "它这這是在有的答案",
         "それはがのですだ答え",
-        "정답은는이가입니다",
+        "정답은는가입니다",
     )
 )
 """By language, words that can surround a value without changing it."""

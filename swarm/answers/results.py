@@ -7,9 +7,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from murmura.swarm.answers.lexicon import LIMITING
-from murmura.swarm.answers.words import sentences_of, words_of
+from murmura.swarm.answers.words import clauses_of, sentences_of, words_of
 
 _BOX: Final = "\\boxed{"
+_NEARBY_WORDS: Final = 3
 _HASHES: Final = re.compile(r"#### ?([-$]*\d[\d.,/ ]*|[A-J])$", re.MULTILINE)
 _CONCLUSION: Final = re.compile(
     r"(?:(?:so|thus|therefore|hence),? )?(?:the )?(?:final |correct )?answer(?: is:?|:) (.+)",
@@ -36,7 +37,7 @@ def marked_result(text: str, *, is_reference: bool = False) -> str | None:
     if not marks:
         return None
     start, end, _ = max(marks)
-    before = words_of(text[:start].rpartition("\n")[2].rstrip("$\\(["))[-1:]
+    before = words_of(clauses_of(text[:start] + "$")[-1].rstrip("$\\(["))[-_NEARBY_WORDS:]
     if not is_reference and LIMITING.intersection((*before, *words_of(text[end:]))):
         return None
     return "; ".join(dict.fromkeys(result.strip().removesuffix(".") for _, _, result in marks))

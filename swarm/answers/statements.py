@@ -28,9 +28,12 @@ def states(text: Words, value: Words, asked: Words) -> bool:
     is_choice = len(value) == 1 and value[0] in CHOICES
     if any(map(_is_letter, (*before, *after) if is_choice else after[-1:])):  # as in "vitamin A"
         return False
+    # One foreign word may be part of a name, as in "El Salvador".
+    is_lone = len(extra := (*before, *after)) == 1 and extra[0].isascii()
+    languages = [_language_of(asked)] if is_lone else LINKING
     if is_choice or contains(asked, value):  # the question lists the wrong options too
         asked = ()
-    for linking in LINKING:
+    for linking in languages:
         sides = [[word for word in side if word not in linking] for side in (before, after)]
         if not any(sides):
             return True
@@ -59,8 +62,12 @@ def shortens(text: Words, expected: Words, asked: Words) -> bool:
 
 def key_words(text: Words, asked: Words) -> set[str]:
     """Return the words that tell something new."""
-    new = set(text).difference(asked)
-    return new - max(LINKING, key=lambda linking: len(linking.intersection(text)))
+    return set(text).difference(asked, _language_of(text))
+
+
+def _language_of(text: Words) -> frozenset[str]:
+    """Return the linking words of which the text has most. A tie goes to English."""
+    return max(LINKING, key=lambda linking: len(linking.intersection(text)))
 
 
 def _is_in_order(words: list[str], asked: Words) -> bool:
