@@ -40,14 +40,14 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     model = sizes_of(run)
     spec = run.settings(MoeSpec)
     activations = Activations.of(model, whole(model))
-    tokens = run.training.batch * model.context
+    tokens = run.training.batch * run.sample_tokens_max
     trunk = _state(run, "the trunk, where it trains", trunk_parameters(model, spec), _TRUNK_VECTORS)
     trunk = with_references(trunk, spec.averaging(), trunk.parameters)
     name = f"each of {expert_count(run)} experts"
     expert = _state(run, name, expert_parameters(model, spec), _EXPERT_VECTORS)
     if model.has_tokenizer:
         least = trunk_activations(model).size(
-            spec.microbatches * model.context, Savings(chunked_loss=True)
+            spec.microbatches * run.sample_tokens_max, Savings(chunked_loss=True)
         )
         least += temporary_bytes(model, whole(model))
         trunk = replace(trunk, activation_bytes_min=least)

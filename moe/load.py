@@ -81,7 +81,9 @@ def _pace(run: RunSpec, nodes: int) -> Pace:
 
 
 def _sample_tokens(run: RunSpec) -> float:
-    return (run.has_examples and run.data.example_tokens) or run.model.context
+    tokens = (run.has_examples and run.data.example_tokens) or run.model.context
+    rehearsal = run.training.rehearsal
+    return tokens + (rehearsal.work_tokens(staged=False) if rehearsal else 0)
 
 
 def _expert_share(run: RunSpec) -> float:

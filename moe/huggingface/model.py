@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,6 +17,7 @@ from murmura.protocols.moe.settings import layer_of
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.progress import advance
 from murmura.swarm.huggingface.attention import bound_attention
 from murmura.swarm.huggingface.causal_lm import PREFIX, CausalLm, open_weights, skeleton
 from murmura.swarm.huggingface.drawn import deviation_of
@@ -23,6 +25,7 @@ from murmura.swarm.huggingface.mixture import Balance, has_dense_layers
 from murmura.swarm.huggingface.weights import fill, reading
 from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.folder import has_weights, weight_files
+from murmura.swarm.models.footprint import UNTUNED_BITS
 from murmura.swarm.models.initial import fill_uniform
 from murmura.swarm.state.tensor_file import TensorReader
 
@@ -73,7 +76,10 @@ class ExpertSource:
                 self._check_stored(f"{experts_path(layer)}.{index}")
 
     def build(self, uid: ExpertUID) -> GatedExpert:
-        path = f"{experts_path(layer_of(uid))}.{uid.place[0]}"
+        return self.build_at(layer_of(uid), uid.place[0])
+
+    def build_at(self, layer: int, index: int) -> GatedExpert:
+        path = f"{experts_path(layer)}.{index}"
         return GatedExpert({name: self._matrix(path, name) for name in MATRICES})
 
     def _matrix(self, path: str, name: str) -> Tensor:
@@ -115,18 +121,45 @@ def _check_architecture(config: Any) -> None:
 
 def build_trunk(model: HuggingFaceSpec, seed: int, experts: Callable[[int], nn.Module]) -> CausalLm:
     """Build the model with `experts(layer)` in place of each layer's experts. Raises DataError."""
+    trunk = _load(model, seed, experts, None)
+    trunk.balance = Balance.of(model)
+    trunk.load_untuned = lambda: _load(
+        model, seed, partial(_UntunedLayer, ExpertSource(model, seed)), UNTUNED_BITS
+    )
+    return trunk
+
+
+def _load(
+    model: HuggingFaceSpec, seed: int, experts: Callable[[int], nn.Module], bits: int | None
+) -> CausalLm:
     folder = Path(model.folder).expanduser()
     network = skeleton(open_config(folder, tied=model.tied))
     for layer in range(model.layers):
         network.set_submodule(experts_path(layer), experts(layer))
     if has_weights(folder, model.files):
-        fill(network, open_weights(folder, model.files, network), None)
+        fill(network, open_weights(folder, model.files, network), bits)
     else:
-        fill(network, _Initial(network, seed), None)
+        fill(network, _Initial(network, seed), bits)
     bound_attention(network)
-    trunk = CausalLm(network).train()
-    trunk.balance = Balance.of(model)
-    return trunk
+    return CausalLm(network).train()
+
+
+class _UntunedLayer(nn.Module):
+    """A layer's initial experts, which are read one at a time and not kept."""
+
+    def __init__(self, source: ExpertSource, index: int) -> None:
+        super().__init__()
+        self._source = source
+        self._index = index
+
+    def forward(self, x: Tensor, choices: Tensor, weights: Tensor) -> Tensor:
+        y = torch.zeros_like(x)
+        for chosen in sorted(set(choices.flatten().tolist())):
+            advance()
+            expert = self._source.build_at(self._index, chosen).to(x.device)
+            rows, ranks = (choices == chosen).nonzero(as_tuple=True)
+            y.index_add_(0, rows, (expert(x[rows]) * weights[rows, ranks, None]).to(y.dtype))
+        return y
 
 
 @dataclass(frozen=True, slots=True)

@@ -41,7 +41,7 @@ def _step(run: RunSpec, choices: Choices, found: Findings) -> StepTime:
     info = info_of(run.mode)
     assert info.step_time is not None
     parameters = run.model.require(HuggingFaceSpec).active_layer_parameters
-    layer_flops = 6 * parameters * found.data.sequence_tokens
+    layer_flops = 6 * parameters * found.data.work_tokens(staged=True)
     speeds = choices.stage_flops or (GPU_FLOPS,) * choices.stages
     costs = info.part_costs(run)
     rates = [speed / (cost * layer_flops) for speed, cost in zip(speeds, costs, strict=True)]

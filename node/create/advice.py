@@ -11,6 +11,7 @@ from murmura.node.create.choices import Choices
 from murmura.node.create.faster_mode import faster_mode_warning
 from murmura.node.create.findings import Dataset, Findings
 from murmura.node.create.length import FLOPS_PER_CORE, GPU_FLOPS, describe_passes
+from murmura.node.create.rehearsal import rehearsal_advice
 from murmura.protocols.run import RunSpec
 from murmura.swarm.model_files.folder import end_tokens
 
@@ -28,6 +29,7 @@ def advice_on(run: RunSpec, choices: Choices, found: Findings) -> Iterator[str]:
     yield from _sharing_advice(choices, pretrained=found.has_weights)
     if choices.teach or (found.has_weights and not data.is_plain_text):
         yield _GOALS[data.teach].format(how="chosen" if choices.teach else "assumed")
+    yield from rehearsal_advice(choices, data)
     passes = run.training.steps * run.training.batch / data.sequences
     yield describe_passes(min(passes, data.table.get("passes_max", passes)))
     yield from faster_mode_warning(run, choices, found)

@@ -30,6 +30,7 @@ class Choices:
     messages_column: str = ""
     shards: bool | None = None
     teach: Goal | None = None
+    rehearse: bool | None = None
     validation: float | None = None
     context: int = 0
 
@@ -125,4 +126,4 @@ class Choices:
     @property
     def needs_examples(self) -> bool:
         """Whether the data must be read whole, rather than in shards."""
-        return bool(self.own_data or self.teach or any(self.columns.values()))
+        return bool(self.own_data or self.teach or self.rehearse or any(self.columns.values()))

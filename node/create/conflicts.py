@@ -104,10 +104,11 @@ _RULES: Final = (
     _Refuse(lambda c: c.shards and not c.has_model, "--shards requires --size or --model"),
     _Refuse(
         lambda c: c.shards and c.needs_examples,
-        "--shards reads plain text that all members share, so it excludes --own-data, --teach and"
-        " the columns of conversations",
+        "--shards reads plain text that all members share, so it excludes --own-data, --teach,"
+        " --rehearse and the columns of conversations",
     ),
     _Refuse(lambda c: c.teach == "facts" and not c.model, "--teach facts requires --model"),
+    _Refuse(lambda c: c.rehearse and not c.model, "--rehearse requires --model"),
     _Refuse(
         lambda c: c.own_data and c.teach == "facts" and c.validation,
         "with --own-data, --teach facts holds out no rows: omit --validation",

@@ -10,6 +10,7 @@ from murmura.node.create.design import Design, Work
 from murmura.node.create.draft import Commented, Draft, Table
 from murmura.node.create.findings import Dataset, Findings
 from murmura.node.create.mode_tables import MODE_TABLES
+from murmura.node.create.rehearsal import rehearsal_table
 from murmura.protocols.shown import duration
 
 _EVALUATED_MIN: Final = 16
@@ -28,6 +29,7 @@ def draft_run(choices: Choices, found: Findings) -> Draft:
             "training": {
                 **_length_keys(choices, found.data, design.work),
                 **_evaluation_keys(choices, found.data, design.work),
+                "rehearsal": rehearsal_table(found.data.rehearsal),
             },
             "optimizer": design.optimizer | _state_keys(choices),
             choices.run_mode: mode.table(choices, found, design),

@@ -13,6 +13,7 @@ from murmura.node.create.draft import without_defaults
 from murmura.node.create.findings import Dataset
 from murmura.node.create.hub import data_on_disk
 from murmura.node.create.own_data import context_for_members, own_table
+from murmura.node.create.rehearsal import rehearsal_for
 from murmura.node.errors import ConfigError
 from murmura.protocols.run import ExamplesSpec
 from murmura.protocols.schema import SchemaError, decode
@@ -53,10 +54,13 @@ def survey_examples(
         ) from error
     for line in (*report.lines(), *summary_of(found)):
         say(line)
+    data = _dataset(found)
+    if model is not None:
+        data = replace(data, rehearsal=rehearsal_for(found, choices, model))
     if not choices.own_data:
-        return _dataset(found)
+        return data
     table = own_table(found, choices, has_weights=has_weights)
-    return replace(_dataset(found), table=table, context=context_for_members(found, limits))
+    return replace(data, table=table, context=context_for_members(found, limits))
 
 
 def reading_options(pattern: str, choices: Choices) -> ExamplesSpec:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from murmura.node.create.draft import Table
 from murmura.protocols.run import HuggingFaceSpec
-from murmura.protocols.run.training import Goal
+from murmura.protocols.run.training import Goal, RehearsalSpec
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,10 +24,16 @@ class Dataset:
     is_plain_text: bool = True
     answer_ends: tuple[int, ...] = ()
     """The special tokens that end an answer."""
+    rehearsal: RehearsalSpec | None = None
 
     @property
     def sequence_tokens(self) -> float:
         return self.tokens / self.sequences
+
+    def work_tokens(self, *, staged: bool) -> float:
+        """Return the computation of a sample and its share of the rehearsal, in trained tokens."""
+        rehearsed = self.rehearsal.work_tokens(staged=staged) if self.rehearsal else 0.0
+        return self.sequence_tokens + rehearsed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -66,6 +66,7 @@ def _work(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Work:
     flops = sum(choices.stage_flops) or found.cores * FLOPS_PER_CORE
     # Frozen weights have no gradient, which saves a third of the work.
     per_second = flops / ((4 + 2 * model.trained_share) * model.active_parameters)
+    per_second *= data.sequence_tokens / data.work_tokens(staged=bool(choices.stages))
     tokens = choices.length.in_tokens(
         per_pass=data.tokens,
         per_second=per_second,

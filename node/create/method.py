@@ -28,7 +28,7 @@ def with_method(
     model = run.model.transformer
     assert model is not None
     parameters = footprint.parameters_of(model, footprint.whole(model))
-    flops = found.data.sequence_tokens * (4 * parameters + 2 * trained_numbers(run))
+    flops = found.data.work_tokens(staged=False) * (4 * parameters + 2 * trained_numbers(run))
     machine = Machine(flops / (found.cores * FLOPS_PER_CORE), 0.0, upload_bytes_s)
     best = info.best_method(run, _NODES, machine)
     method = best.name

@@ -16,7 +16,8 @@ def sample_flops(run: RunSpec, found: Findings) -> float:
     active = footprint.parameters_of(model, footprint.whole(model))
     if found.model:
         active = found.model.active_parameters
-    return found.data.sequence_tokens * active * (4 if run.model.lora else 6)
+    tokens = found.data.work_tokens(staged=bool(info_of(run.mode).stages(run)))
+    return tokens * active * (4 if run.model.lora else 6)
 
 
 def expected_members(run: RunSpec, choices: Choices) -> int:

@@ -65,7 +65,9 @@ def transfer_s(run: RunSpec) -> float:
     """Return how long one microbatch's activations take at the lowest accepted rate."""
     pipeline = pipeline_of(run)
     model = pipeline.model
-    return pipeline.sequences * model.context * model.width * DTYPE_BYTES[model.dtype] / RATE_MIN
+    return (
+        pipeline.sequences * pipeline.length_max * model.width * DTYPE_BYTES[model.dtype] / RATE_MIN
+    )
 
 
 def reduce_bytes_max(run: RunSpec) -> int:

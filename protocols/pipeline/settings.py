@@ -11,6 +11,7 @@ from murmura.protocols.run.data import SharedTextSpec
 from murmura.protocols.run.model import LayeredModelSpec
 from murmura.protocols.run.optimizer import AdamWSpec
 from murmura.protocols.run.spec import RunSpec
+from murmura.protocols.run.training import RehearsalSpec
 from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
 from murmura.protocols.schema import Range, SchemaError, Size
 
@@ -152,6 +153,12 @@ class Pipeline:
     layers: tuple[int, ...] = ()
     speeds: tuple[float, ...] = ()
     copies: bool = False
+    rehearsal: RehearsalSpec | None = None
+
+    @property
+    def length_max(self) -> int:
+        """The most positions in a row of a microbatch."""
+        return self.model.context + (self.rehearsal.staged_tokens if self.rehearsal else 0)
 
 
 def pipeline_of(run: RunSpec) -> Pipeline:
@@ -181,4 +188,5 @@ def pipeline_of(run: RunSpec) -> Pipeline:
         layers=table.layers,
         copies=copies and table.stages > 1,
         speeds=table.speeds,
+        rehearsal=training.rehearsal,
     )

@@ -124,6 +124,10 @@ class RunSpec(_Common):
             raise SchemaError(
                 "training.teach", "facts need a Hugging Face model and data from `murmura new`"
             )
+        if self.training.rehearsal and not self.has_examples:
+            raise SchemaError(
+                "training.rehearsal", "needs a Hugging Face model and data from `murmura new`"
+            )
         if isinstance(self.table, ChecksRun):
             self.table.check_run(self)
         if self.start is not None:
@@ -183,6 +187,12 @@ class RunSpec(_Common):
     @property
     def teaches_facts(self) -> bool:
         return self.training.teach == "facts"
+
+    @property
+    def sample_tokens_max(self) -> int:
+        """The most tokens that are trained for one sample, including a rehearsed conversation."""
+        rehearsal = self.training.rehearsal
+        return self.model.context + (rehearsal.context if rehearsal else 0)
 
     @property
     def validates(self) -> bool:

@@ -3,18 +3,41 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, ClassVar, Literal, TypeAlias
+from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 
 from murmura.protocols.schema import Natural, Positive, Range, SchemaError
 
 Goal: TypeAlias = Literal["facts", "skill"]
+REHEARSED_TOKENS_MIN: Final = 8
+REHEARSED_TOKENS_MAX: Final = 512
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RehearsalSpec:
+    """`[training.rehearsal]`: keeps the model close to its base on built-in generic conversations."""
+
+    share: Annotated[float, Range(0.01, 1.0)] = 0.25
+    """Rehearsed conversations per training sample."""
+    weight: Annotated[float, Range(0.001, 100.0)] = 1.0
+    """The weight of their mean KL divergence from the base model in the training loss."""
+    context: Annotated[int, Range(REHEARSED_TOKENS_MIN, REHEARSED_TOKENS_MAX)] = 64
+    """They are cut to this many tokens."""
+
+    @property
+    def staged_tokens(self) -> int:
+        """The positions that a conversation adds to a row in a pipeline."""
+        return 2 * self.context + 1
+
+    def work_tokens(self, *, staged: bool) -> float:
+        """Return the added computation per sample, in trained tokens. Stages also run the base model."""
+        return self.share * self.context * (1.5 if staged else 1.0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrainingSpec:
     """Batch size, length of the run and evaluation."""
 
-    ADDED: ClassVar[tuple[str, ...]] = ("tokens", "passes", "teach")
+    ADDED: ClassVar[tuple[str, ...]] = ("tokens", "passes", "teach", "rehearsal")
 
     batch: Annotated[int, Range(1, 1 << 24)] = 32
     """Samples or sequences per optimizer step: global in a pipeline or with a `recipe`,
@@ -36,6 +59,8 @@ class TrainingSpec:
     """A `skill` should carry over to unseen data, which the validation loss measures. `facts` must be
     memorized, so there is no validation loss, and members hold out none of their own data.
     """
+    rehearsal: RehearsalSpec | None = None
+    """Without it, nothing is rehearsed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -201,6 +201,6 @@ def _with_wrong_labels(batch: Batch) -> Batch:
     """Reverse the order of a text's targets. The first column may hold a weight, so it stays."""
     y = batch.y.clone()
     targets = y[:, 1:]
-    is_learned = targets.long() != IGNORED
+    is_learned = targets.long() > IGNORED  # lower values mark rehearsed conversations
     targets[is_learned] = targets[is_learned].flip(0)
     return replace(batch, y=y)

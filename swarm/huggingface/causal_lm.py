@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -57,6 +58,8 @@ class CausalLm(StageModule):
         self.activations: Activations | None = None
         """Their estimated size, which `activation_budget` limits."""
         self.balance: Balance | None = None
+        self.load_untuned: Callable[[], CausalLm] | None = None
+        """Builds a frozen copy with the pretrained weights, if training changes them."""
         self.can_chunk = True
         self.is_fused = False
 

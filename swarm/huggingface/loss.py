@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import torch
 import torch.nn.functional as F
@@ -15,7 +15,13 @@ from murmura.swarm.hosting.device import device_of, send
 from murmura.swarm.huggingface import fused
 from murmura.swarm.huggingface.mixture import configured_balance
 from murmura.swarm.huggingface.packing import Pack, can_pack, packed_attention
-from murmura.swarm.huggingface.recomputation import chunked_cross_entropy, logits_of, recomputing
+from murmura.swarm.huggingface.recomputation import (
+    Criterion,
+    chunked_cross_entropy,
+    cross_entropy,
+    logits_of,
+    recomputing,
+)
 from murmura.swarm.models.footprint import Savings
 
 log = logging.getLogger(__name__)
@@ -23,7 +29,16 @@ log = logging.getLogger(__name__)
 _MEAN_TARGETS_MIN: Final = 2.0**-24
 
 
-def example_losses(module: nn.Module, x: Tensor, targets: Tensor) -> Tensor:
+class Objective(NamedTuple):
+    """A label for each target of a batch, in order, and the loss; None is the cross entropy."""
+
+    labels: Tensor
+    criterion: Criterion | None = None
+
+
+def example_losses(
+    module: nn.Module, x: Tensor, targets: Tensor, objective: Objective | None = None
+) -> Tensor:
     """Return a loss per row, (B,), whose mean over a step is the mean over the step's targets.
 
     Args:
@@ -31,19 +46,32 @@ def example_losses(module: nn.Module, x: Tensor, targets: Tensor) -> Tensor:
       x: tokens (B, T), or the previous stage's activations (B, T, width).
       targets: (B, T), as `swarm.data.corpus.samplers.ExampleSampler` describes. If they and the
         tokens are on the host, this does not wait for the model's device.
+      objective: replaces the cross entropy with the targets.
     """
     model: Any = module
     targets = targets.cpu()
     mean_targets = targets[:, 0].view(torch.float32).clamp(min=_MEAN_TARGETS_MIN)
-    labels = F.pad(targets[:, 1:].long(), (0, 1), value=IGNORED)
-    predicts = labels != IGNORED
-    losses, output = _forward(module, x, predicts, labels[predicts])
+    predicts, labels = _shifted(targets)
+    losses, output = _forward(module, x, predicts, objective or Objective(labels))
     rows = row_sums(losses, predicts) / send(mean_targets, losses.device)
     if model.balance is not None:
         rows = model.with_balance(rows, output, x)
     elif module.training and (router_loss := getattr(output, "aux_loss", None)) is not None:
         rows = rows + router_loss_weight(model.network.config) * router_loss
     return rows
+
+
+def map_logits(module: nn.Module, x: Tensor, targets: Tensor, criterion: Criterion) -> Tensor:
+    """Return the criterion's result for each target. `example_losses` describes the arguments."""
+    predicts, labels = _shifted(targets.cpu())
+    return _forward(module, x, predicts, Objective(labels, criterion))[0]
+
+
+def _shifted(targets: Tensor) -> tuple[Tensor, Tensor]:
+    """Return which positions (B, T) predict a target, and those targets (N,)."""
+    labels = F.pad(targets[:, 1:].long(), (0, 1), value=IGNORED)
+    predicts = labels != IGNORED
+    return predicts, labels[predicts]
 
 
 def router_loss_weight(config: Any) -> float:
@@ -72,10 +100,10 @@ def _places(mask: Tensor, device: torch.device) -> tuple[Tensor, ...]:
     return tuple(send(indices, device) for indices in mask.nonzero(as_tuple=True))
 
 
-def _forward(module: Any, x: Tensor, predicts: Tensor, labels: Tensor) -> tuple[Tensor, Any]:
+def _forward(module: Any, x: Tensor, predicts: Tensor, objective: Objective) -> tuple[Tensor, Any]:
     # Padding is on the right, where causal attention ignores it. Only the router loss needs a mask.
     if x.is_floating_point():
-        return token_losses(module, predicts, labels, inputs_embeds=x)
+        return token_losses(module, predicts, *objective, inputs_embeds=x)
     x = x.cpu()
     device = device_of(module)
     tokens = x.long().clamp(min=0)
@@ -83,20 +111,27 @@ def _forward(module: Any, x: Tensor, predicts: Tensor, labels: Tensor) -> tuple[
     if module.balance is not None or not can_pack(config, x.size(1)):
         tokens = send(tokens, device)
         mask = send((x != PADDING).long(), device)
-        return token_losses(module, predicts, labels, input_ids=tokens, attention_mask=mask)
+        return token_losses(module, predicts, *objective, input_ids=tokens, attention_mask=mask)
     pack = Pack(tokens, predicts, device)
     inputs = {"input_ids": pack.tokens, "position_ids": pack.positions, "pack": pack}
     with packed_attention(config):
-        return token_losses(module, pack.predicts, labels, **inputs)
+        return token_losses(module, pack.predicts, *objective, **inputs)
 
 
 def token_losses(
-    module: Any, predicts: Tensor, labels: Tensor, *, savings: Savings | None = None, **inputs: Any
+    module: Any,
+    predicts: Tensor,
+    labels: Tensor,
+    criterion: Criterion | None = None,
+    *,
+    savings: Savings | None = None,
+    **inputs: Any,
 ) -> tuple[Tensor, Any]:
     """Return the cross entropy (N,) at the positions in a mask (B, T), and the model's output.
 
     Args:
       module: a `CausalLm`, whose memory limit chooses the savings by default.
+      criterion: replaces the cross entropy.
     """
     network = module.network
     savings = savings or module.savings(predicts.numel())
@@ -108,14 +143,16 @@ def token_losses(
         if savings.chunked_loss and module.can_chunk and len(labels):
             output, states = _predict(network, places, inputs, positions=1)
             if states is not None and _has_known_head(network, states, output.logits):
-                return chunked_cross_entropy(network, states, labels, savings.chunk_logits), output
+                losses = chunked_cross_entropy(
+                    network, states, labels, savings.chunk_logits, criterion or cross_entropy
+                )
+                return losses, output
             log.warning("the loss of a %s model cannot be chunked", network.config.model_type)
             module.can_chunk = False
         output, states = _predict(network, places, inputs)
     logits = output.logits[places] if states is None else output.logits.flatten(0, 1)
-    if module.is_fused:
-        return fused.cross_entropy(logits, labels), output
-    return F.cross_entropy(logits.float(), labels, reduction="none"), output
+    criterion = criterion or (fused.cross_entropy if module.is_fused else cross_entropy)
+    return criterion(logits, labels), output
 
 
 @torch.no_grad()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 from murmura.protocols.run import HuggingFaceSpec
@@ -21,7 +22,7 @@ from murmura.swarm.huggingface.mixture import Balance, expert_weights
 from murmura.swarm.huggingface.targets import add_stage_adapters
 from murmura.swarm.model_files.folder import has_weights
 from murmura.swarm.models.cut import Cut
-from murmura.swarm.models.footprint import Activations
+from murmura.swarm.models.footprint import UNTUNED_BITS, Activations
 
 __all__ = ["PREFIX", "WHOLE", "CausalLm", "bare", "build", "build_whole", "count_parameters"]
 
@@ -31,17 +32,24 @@ def build(spec: HuggingFaceSpec, cut: Cut, seed: int) -> CausalLm:
     folder = Path(spec.folder)
     if spec.lora is not None and not has_weights(folder, spec.files):
         raise DataError(f"{folder} has no weights, and adapters need a pretrained base model")
-    bits = None if spec.lora is None else spec.base_bits
-    if cut.is_first and cut.is_last:
-        module = build_whole(folder, seed=seed, tied=spec.tied, files=spec.files, frozen_bits=bits)
-        if spec.lora is not None:
-            add_adapters(module.network, spec.lora)
+    module = _load(spec, cut, seed, None if spec.lora is None else spec.base_bits)
+    if spec.lora is None:
+        module.load_untuned = partial(_load, spec, cut, seed, UNTUNED_BITS)
+    elif cut.is_first and cut.is_last:
+        add_adapters(module.network, spec.lora)
     else:
-        module = build_cut(folder, cut, seed=seed, files=spec.files, frozen_bits=bits)
-        if spec.lora is not None:
-            add_stage_adapters(module.network, spec.lora, cut)
-    bound_attention(module.network)
+        add_stage_adapters(module.network, spec.lora, cut)
     module.activations = Activations.of(spec, cut)
     if expert_weights(module):  # a stage may have only dense layers
         module.balance = Balance.of(spec)
+    return module
+
+
+def _load(spec: HuggingFaceSpec, cut: Cut, seed: int, bits: int | None) -> CausalLm:
+    folder = Path(spec.folder)
+    if cut.is_first and cut.is_last:
+        module = build_whole(folder, seed=seed, tied=spec.tied, files=spec.files, frozen_bits=bits)
+    else:
+        module = build_cut(folder, cut, seed=seed, files=spec.files, frozen_bits=bits)
+    bound_attention(module.network)
     return module

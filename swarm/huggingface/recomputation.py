@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
-from typing import Any
+from typing import Any, TypeAlias
 
 import torch
 import torch.nn.functional as F
@@ -15,6 +15,9 @@ from torch.utils.checkpoint import checkpoint
 from murmura.swarm.hosting.progress import advance, check_interrupt
 from murmura.swarm.huggingface.packing import attention
 from murmura.swarm.models.footprint import LOSS_CHUNK_LOGITS
+
+Criterion: TypeAlias = Callable[[Tensor, Tensor], Tensor]
+"""Maps logits (N, vocabulary) and their labels (N, ...) to a result for each."""
 
 
 @contextmanager
@@ -53,16 +56,26 @@ def logits_of(network: Any, states: Tensor) -> Tensor:
     return logits
 
 
+def cross_entropy(logits: Tensor, labels: Tensor) -> Tensor:
+    return F.cross_entropy(logits.float(), labels, reduction="none")
+
+
 def chunked_cross_entropy(
-    network: Any, states: Tensor, labels: Tensor, chunk_logits: int = LOSS_CHUNK_LOGITS
+    network: Any,
+    states: Tensor,
+    labels: Tensor,
+    chunk_logits: int = LOSS_CHUNK_LOGITS,
+    criterion: Criterion = cross_entropy,
 ) -> Tensor:
     """Return the loss of each token, (N,), from the head's input (N, width), without all logits at once."""
     rows = max(1, chunk_logits // network.config.vocab_size)
     chunks = zip(torch.split(states, rows), torch.split(labels, rows), strict=True)
-    return torch.cat([checkpoint(_losses, network, *c, use_reentrant=False) for c in chunks])
+    return torch.cat(
+        [checkpoint(_losses, network, criterion, *c, use_reentrant=False) for c in chunks]
+    )
 
 
-def _losses(network: nn.Module, states: Tensor, labels: Tensor) -> Tensor:
+def _losses(network: nn.Module, criterion: Criterion, states: Tensor, labels: Tensor) -> Tensor:
     advance()
     check_interrupt()
-    return F.cross_entropy(logits_of(network, states).float(), labels, reduction="none")
+    return criterion(logits_of(network, states), labels)

@@ -80,6 +80,8 @@ class Learner:
         self.passes = Passes(self.hosted, microbatches, task.loss, acceleration)
         self.workers = workers
         module = self.hosted.module
+        if run.training.rehearsal and task.text is not None:
+            task.prepare(module)
         self._initial_buffers = {n: b.to("cpu", copy=True) for n, b in module.named_buffers()}
 
     @property

@@ -15,7 +15,7 @@ import math
 import random
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Protocol, TypeAlias, cast
 
@@ -47,6 +47,7 @@ from murmura.swarm.learner.preview import preview
 from murmura.swarm.learner.sample import SECONDS_MAX, Sample
 from murmura.swarm.models.classifier_sizes import SampleShape
 from murmura.swarm.models.footprint import microbatch_tokens
+from murmura.swarm.rehearsal.whole import Rehearsal
 
 log = logging.getLogger(__name__)
 
@@ -120,6 +121,9 @@ class Task(Protocol):
     def build(self, seed: int) -> nn.Module:
         """Return the run's model with initial weights that depend on the seed alone."""
         ...
+
+    def prepare(self, module: nn.Module) -> None:
+        """In a run that rehearses, do the work that would otherwise distort the first step's time."""
 
     def batches(self, part: int, *, salt: bytes) -> Batches:
         """Return the batches of one partition. `salt` gives each peer that shares it its own order."""
@@ -222,6 +226,9 @@ class ClassificationTask:
                 )
         return kind.build_classifier(self.sample_shape, seed)
 
+    def prepare(self, module: nn.Module) -> None:
+        pass
+
     def batches(self, part: int, *, salt: bytes) -> Batches:
         return ShuffledBatches(
             self._split.train.take(self._parts[part % len(self._parts)]),
@@ -310,6 +317,7 @@ class TextTask:
         self.text = text
         self._taught = None if text is None else text.taught_part()
         self._dataset = self._drawn_by(b"")
+        self._rehearsal = Rehearsal(run) if run.training.rehearsal else None
 
     @property
     def quota(self) -> Quota | None:
@@ -342,18 +350,33 @@ class TextTask:
     def build(self, seed: int) -> nn.Module:
         return build_stage(self._spec, 1, 0, seed)
 
+    def prepare(self, module: nn.Module) -> None:
+        if self._rehearsal is not None:
+            self._rehearsal.prepare(module)
+
     def batches(self, part: int, *, salt: bytes) -> Batches:
         dataset = self._drawn_by(salt)
-
-        return lambda index: self._batch_of(dataset.training_batch(index, 0))
+        size = self._run.training.batch
+        return lambda index: self._rehearsing(
+            dataset.training_batch(index, 0), range(index * size, (index + 1) * size), salt
+        )
 
     def batch_at(self, positions: Sequence[int]) -> Batch:
-        return self._batch_of(self._dataset.batch_at(positions))
+        return self._rehearsing(self._dataset.batch_at(positions), positions, b"")
+
+    def _rehearsing(self, tokens: TokenBatch, positions: Sequence[int], salt: bytes) -> Batch:
+        batch = self._batch_of(tokens)
+        if self._rehearsal is None:
+            return batch
+        x, y = self._rehearsal.attach(batch.x, batch.y, positions, salt)
+        return replace(batch, x=x, y=y)
 
     def batch_of_rows(self, rows: Sequence[Row]) -> Batch:
         return self._batch_of(collate(rows, sum(map(count_targets, rows)) / len(rows)))
 
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:
+        if self._rehearsal is not None:
+            return self._rehearsal.losses(module, batch.x, batch.y).mean()
         return sequence_losses(self._run, module, batch.x, batch.y).mean()
 
     def evaluate(self, module: nn.Module, split: Splitter | None = None) -> Evaluation:

@@ -22,6 +22,7 @@ LOSS_CHUNK_LOGITS: Final = 1 << 22
 """Few enough for a CPU's cache, and the least on any device."""
 _GPU_CHUNK_LOGITS: Final = 1 << 27
 """Each chunk reads the whole head and produces a gradient of it, which limits a GPU's speed."""
+UNTUNED_BITS: Final = 16
 _LOGIT_COPIES: Final = 3
 """Log probabilities, their gradient and that of the logits exist at the same time."""
 _COPIED_BYTES_MAX: Final = 256 << 20
@@ -58,6 +59,11 @@ def frozen_bytes(model: Transformer, cut: Cut) -> int:
         return 0
     layers = model.layer_parameters * len(cut.layers) * FROZEN_BITS[model.base_bits]
     return int(layers + _end_parameters(model, cut) * max(16, model.base_bits)) // 8
+
+
+def untuned_bytes(model: Transformer, cut: Cut) -> int:
+    """Return the size of a frozen copy of the pretrained weights. Adapters need none."""
+    return 0 if model.lora else parameters_of(model, cut) * UNTUNED_BITS // 8
 
 
 def optimizer_vectors(optimizer: OptimizerSpec) -> float:

@@ -9,6 +9,8 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
+from typing import TypeAlias
 
 import torch
 from torch import Tensor
@@ -20,6 +22,9 @@ from murmura.swarm.hosting.schedule import is_decayed, learning_rate
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.learner.batch import sequence_losses
 from murmura.swarm.models.contract import StageModule
+from murmura.swarm.rehearsal.staged import RehearsingStage
+
+_RowLosses: TypeAlias = Callable[[Tensor, Tensor], Tensor]
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,12 +51,15 @@ def train_reference(
     pipeline = pipeline_of(run)
     model = build_stage(pipeline.model, 1, 0, run.seed)
     optimizer = _optimizer(model, pipeline.optimizer)
+    row_losses: _RowLosses = partial(sequence_losses, run, model)
+    if run.training.rehearsal:
+        row_losses = RehearsingStage(run, model).losses
     losses: list[float] = []
     held_out = {0: held_out_loss(model, run, dataset)}
     train_s = 0.0
     for step in range(pipeline.steps):
         began_s = time.perf_counter()
-        losses.append(_train_step(model, optimizer, run, dataset, step))
+        losses.append(_train_step(model, row_losses, optimizer, run, dataset, step))
         train_s += time.perf_counter() - began_s
         every = pipeline.evaluate_every
         if step + 1 == pipeline.steps or (every and (step + 1) % every == 0):
@@ -67,8 +75,9 @@ def train_reference(
 def held_out_loss(model: StageModule, run: RunSpec, dataset: Sampler) -> float:
     """Return the mean validation loss in nats per token."""
     count = pipeline_of(run).evaluation_microbatches
+    row_losses = partial(sequence_losses, run, model)
     return (
-        sum(_loss(model, run, dataset.held_out_batch(index)).item() for index in range(count))
+        sum(_loss(row_losses, dataset.held_out_batch(index)).item() for index in range(count))
         / count
     )
 
@@ -87,7 +96,12 @@ def _relative_difference(found: Tensor, reference: Tensor) -> float:
 
 
 def _train_step(
-    model: StageModule, optimizer: torch.optim.Optimizer, run: RunSpec, dataset: Sampler, step: int
+    model: StageModule,
+    row_losses: _RowLosses,
+    optimizer: torch.optim.Optimizer,
+    run: RunSpec,
+    dataset: Sampler,
+    step: int,
 ) -> float:
     pipeline = pipeline_of(run)
     count = pipeline.microbatches
@@ -96,7 +110,7 @@ def _train_step(
     optimizer.zero_grad()
     total = 0.0
     for index in range(count):
-        loss = _loss(model, run, dataset.training_batch(step, index))
+        loss = _loss(row_losses, dataset.training_batch(step, index))
         (loss / count).backward()  # type: ignore[no-untyped-call]
         total += loss.item()
     _clip(model, pipeline.optimizer.clip_norm)
@@ -114,11 +128,11 @@ def _clip(model: StageModule, clip_norm: float) -> None:
             gradient *= clip_norm / norm
 
 
-def _loss(model: StageModule, run: RunSpec, batch: TokenBatch) -> Tensor:
+def _loss(row_losses: _RowLosses, batch: TokenBatch) -> Tensor:
     dtype = getattr(torch, batch.spec.dtype)
     inputs = torch.frombuffer(batch.inputs, dtype=dtype).view(batch.spec.shape)  # (B, T)
     targets = torch.frombuffer(batch.targets, dtype=dtype).view(batch.spec.shape)
-    return sequence_losses(run, model, inputs, targets).mean()
+    return row_losses(inputs, targets).mean()
 
 
 def _trained(model: StageModule) -> list[tuple[str, torch.nn.Parameter]]:

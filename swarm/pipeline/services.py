@@ -154,7 +154,7 @@ def limits_of(run: RunSpec) -> Limits:
     """Return the frame limits of a run: two activations of a microbatch, or a part of a stage's gradient."""
     pipeline = pipeline_of(run)
     model = pipeline.model
-    activation = pipeline.sequences * model.context * model.width * DTYPE_BYTES[model.dtype]
+    activation = pipeline.sequences * pipeline.length_max * model.width * DTYPE_BYTES[model.dtype]
     return Limits(
         header_bytes_max=4 * 1024 * 1024,
         body_bytes_max=max(2 * activation + (1 << 20), WHOLE_PART_BYTES_MAX),

@@ -63,11 +63,11 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     if not trains:  # no layer's activations are kept
         activations = replace(activations, layers=0)
     budget = None if run.security.verify else sys.maxsize
-    tokens = run.training.batch * model.context
-    microbatch = max(model.context, footprint.microbatch_tokens(model, budget, on_cpu=True))
+    tokens = run.training.batch * run.sample_tokens_max
+    microbatch = max(run.sample_tokens_max, footprint.microbatch_tokens(model, budget, on_cpu=True))
     most = activations.size(min(microbatch, tokens), footprint.Savings())
     # Members of a verified run must compute alike, so none adapts its steps to its memory.
-    least = most if run.security.verify else activations.size_within(model.context, 0)
+    least = most if run.security.verify else activations.size_within(run.sample_tokens_max, 0)
     return (
         Forecast(
             "the whole model",

@@ -46,6 +46,12 @@ from murmura.protocols.run.traits import Feature, modes_with
     " held-out rows. Requires --model. [default: facts for a small table of short questions]",
 )
 @click.option(
+    "--rehearse/--no-rehearse",
+    default=None,
+    help="Preserve the model's other answers, by holding it to its earlier predictions on generic"
+    " conversations. Training takes longer. [default: for facts]",
+)
+@click.option(
     "--validation",
     type=FiniteRange(0.0, 0.5),
     metavar="SHARE",

@@ -63,6 +63,8 @@ def _load(setup: Setup, device: str) -> Passes:
         module = model_kind(run.model).build_classifier(setup.sample_shape, setup.seed)
         at_once = None
     hosted = HostedModule(module, NoOptimizer, device=device)
+    if run.training.rehearsal:
+        task.prepare(hosted.module)
     loss = task.loss if setup.sample_shape is None else classification_loss
     acceleration = Acceleration(run, hosted, setup.speedups, setup.spare_bytes)
     return Passes(hosted, Microbatches(run, hosted, at_once, setup.spare_bytes), loss, acceleration)

@@ -11,7 +11,7 @@ from murmura.swarm.mode_info import Forecast
 from murmura.swarm.models import footprint
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.models.footprint import parameters_of as parameters_of
-from murmura.swarm.pipeline.transfer.shapes import as_sent, input_spec, stage_cut
+from murmura.swarm.pipeline.transfer.shapes import sent_bytes_max, stage_cut
 
 
 def forecast(run: RunSpec) -> tuple[Forecast, ...]:
@@ -30,12 +30,14 @@ def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
     assert model is not None
     vector = footprint.trained_parameters(model, cut) * DTYPE_BYTES[model.dtype]
     weights = footprint.frozen_bytes(model, cut) + vector
+    if run.training.rehearsal:
+        weights += footprint.untuned_bytes(model, cut)
     device = weights + 2 * vector  # the accumulated gradient, and that of the current call
     device += model.buffer_bytes
     host = int((1 + footprint.optimizer_vectors(run.optimizer)) * vector)  # and the reduced one
     host += footprint.copied_bytes(vector)
     activations = footprint.Activations.of(model, cut)
-    tokens = run.training.batch * model.context
+    tokens = run.training.batch * run.sample_tokens_max
     microbatch = tokens // pipeline_of(run).microbatches
     return Forecast(
         "a stage",
@@ -54,7 +56,7 @@ def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
 def _retained_bytes(run: RunSpec) -> int:
     """Return a trainer's share of the tensors that are kept until a step commits, with one node per stage."""
     pipeline = pipeline_of(run)
-    boundary = sum(spec.byte_count for spec in as_sent(run, input_spec(run, 1, 1)))
+    boundary = sent_bytes_max(run)
     microbatch = 2 * (pipeline.stages - 1) * boundary
     microbatch += footprint.batch_bytes(pipeline.model, pipeline.sequences)
     return microbatch * -(-pipeline.microbatches // pipeline.stages)

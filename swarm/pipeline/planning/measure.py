@@ -33,6 +33,8 @@ def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") ->
     for stage in range(pipeline.stages):
         hosted = open_stage(run, stage, device, _SPARE_BYTES)
         microbatch_s = 1 / rate(_microbatch(hosted), seconds / pipeline.stages)
+        if pipeline.rehearsal:
+            microbatch_s *= 1 + pipeline.rehearsal.work_tokens(staged=True) / pipeline.model.context
         step_s = min(_step_s(hosted) for _ in range(_STEPS))
         del hosted  # two stages may not fit
         each_s = microbatch_s + step_s / pipeline.microbatches

@@ -50,7 +50,13 @@ from murmura.swarm.pipeline.stage.throughput import PassTimes
 from murmura.swarm.pipeline.transfer.boundary import Boundary, Outgoing
 from murmura.swarm.pipeline.transfer.direct import DirectTransfer, Gathered, Needed
 from murmura.swarm.pipeline.transfer.progress import WorkInProgress
-from murmura.swarm.pipeline.transfer.shapes import as_sent, input_spec, output_spec, target_spec
+from murmura.swarm.pipeline.transfer.shapes import (
+    as_sent,
+    has_length,
+    input_spec,
+    output_spec,
+    target_spec,
+)
 
 log = logging.getLogger(__name__)
 
@@ -189,7 +195,10 @@ class StageHost(TallyHost):
         adjacent = self.stage.stage + (-1 if work.kind == "forward" else 1)
         if sender is None or sender.stage != adjacent:
             raise Refusal("not-here", "only a member of the adjacent stage may push a tensor")
-        largest = as_sent(self.run, output_spec(self.run, min(adjacent, self.stage.stage), 1, 0))
+        length = pipeline_of(self.run).length_max
+        largest = as_sent(
+            self.run, output_spec(self.run, min(adjacent, self.stage.stage), 1, length)
+        )
         if sum(tensor.data.nbytes for tensor in tensors) > sum(s.byte_count for s in largest):
             raise RemoteProtocolError("the pushed tensor is too large")
         self._direct_transfer.take(peer, call, tensors)
@@ -318,7 +327,7 @@ class StageHost(TallyHost):
             return Refusal("draining", reason)
         if (call.kind in ("loss", "evaluate")) != self.stage.is_last:
             return Refusal("bad-request", f"stage {call.stage} does not do {call.kind}")
-        if call.length > (pipeline_of(self.run).model.context if self.run.has_examples else 0):
+        if not has_length(self.run, call.length):
             return Refusal("bad-request", f"this run has no sequences of length {call.length}")
         return None
 

@@ -12,6 +12,7 @@ from murmura.swarm.data.legacy.sampler import Dataset
 from murmura.swarm.data.sequences import Batching, RunText, Sampler
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.kinds.opening import open_text
+from murmura.swarm.rehearsal.staged_batches import RehearsingSampler
 
 DatasetT = TypeVar("DatasetT", bound=Dataset)
 
@@ -60,6 +61,7 @@ def microbatches_over(text: RunText, run: RunSpec, path: str = "") -> Sampler:
         evaluation_samples=run.training.evaluation_samples,
     )
     try:
-        return text.sampler(batching)
+        sampler = text.sampler(batching)
     except DataError as error:
         raise DataError(f"the text at {path or pipeline.data.pattern}: {error}") from error
+    return RehearsingSampler(run, sampler, batching) if run.training.rehearsal else sampler

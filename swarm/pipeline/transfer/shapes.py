@@ -12,6 +12,7 @@ from murmura.protocols.pipeline.boundary import encoded_specs
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.models.cut import Cut, cut_for
+from murmura.swarm.rehearsal.layout import Layout
 
 
 def stage_cut(run: RunSpec, stage: int) -> Cut:
@@ -43,8 +44,9 @@ def as_sent(run: RunSpec, tensor: TensorSpec) -> tuple[TensorSpec, ...]:
 
 
 def sent_bytes_max(run: RunSpec) -> int:
-    """Return the encoded size of one microbatch's activations, at the full context."""
-    return sum(spec.byte_count for spec in as_sent(run, _activation_spec(run, 1)))
+    """Return the encoded size of one microbatch's activations, at their longest."""
+    longest = _activation_spec(run, 1, pipeline_of(run).length_max)
+    return sum(spec.byte_count for spec in as_sent(run, longest))
 
 
 def target_spec(run: RunSpec, microbatches: int, length: int = 0) -> TensorSpec:
@@ -52,6 +54,13 @@ def target_spec(run: RunSpec, microbatches: int, length: int = 0) -> TensorSpec:
     pipeline = pipeline_of(run)
     dtype = pipeline.model.TOKENS
     return TensorSpec(dtype, (microbatches * pipeline.sequences, length or pipeline.model.context))
+
+
+def has_length(run: RunSpec, length: int) -> bool:
+    """Tell whether a call may state this length."""
+    if run.training.rehearsal and Layout(run).parts(length):
+        return True
+    return length <= (run.model.context if run.has_examples else 0)
 
 
 def microbatches_of(run: RunSpec, sequences: int) -> int:
