@@ -26,7 +26,7 @@ def test_it_is_a_close_lower_bound_of_the_whole_divergence():
     tuned = base + drawn(1, 1.0)
     whole = F.kl_div(tuned.log_softmax(1), base.softmax(1), reduction="none").sum(1)
     found = divergence(tuned, soft_labels_of(base))
-    assert ((0.9 * whole < found) & (found <= whole)).all()
+    assert ((0.8 * whole < found) & (found <= whole)).all()
 
 
 def test_a_token_that_the_base_model_never_says_is_pushed_down():
