@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from murmura.protocols.schema import Natural, decode
@@ -21,12 +21,24 @@ class Score:
 
 
 @dataclass(frozen=True, slots=True)
+class GeneralScore:
+    """The general-knowledge questions whose answer had an expected word, before and after tuning."""
+
+    asked: Natural
+    known_before: Natural
+    known: Natural
+    lost: Natural
+    """Known before, and not after."""
+
+
+@dataclass(frozen=True, slots=True)
 class Answers:
     """The scores of the model after `step` steps. A score is None if no such row was asked."""
 
     step: Natural
     taught: Score | None = None
     held_out: Score | None = None
+    general: GeneralScore | None = None
 
     @staticmethod
     def from_plain(plain: Mapping[str, Any]) -> Answers:
@@ -35,11 +47,24 @@ class Answers:
 
 
 def answers_text(answers: Answers) -> str:
-    """`12 of 12 taught rows right (a sample of 40); 0 of 4 held-out rows right`."""
-    return "; ".join(
+    """`12 of 12 taught rows right (28 more not asked); 0 of 4 held-out rows right`."""
+    parts = [
         f"{score.right:,} of {score.asked:,} {kind} rows right"
         + (f", {score.undecided:,} undecided" if score.undecided else "")
-        + (f" (a sample of {score.rows:,})" if score.asked < score.rows else "")
+        + (f" ({score.rows - score.asked:,} more not asked)" if score.asked < score.rows else "")
         for kind, score in (("taught", answers.taught), ("held-out", answers.held_out))
         if score is not None
-    )
+    ]
+    if general := answers.general:
+        parts.append(
+            f"general knowledge: {general.known_before:,} of {general.asked:,} before tuning,"
+            f" {general.known:,} after"
+        )
+    return "; ".join(parts)
+
+
+def with_general(
+    answers: Answers | None, general: GeneralScore | None, step: int
+) -> Answers | None:
+    """Combine the two parts of a final score, of which either may be missing."""
+    return replace(answers or Answers(step), general=general) if general else answers

@@ -15,6 +15,7 @@ from typing import Any, Final
 from murmura.node.amendments.stored_run import stored_run
 from murmura.node.errors import ConfigError, ControlError
 from murmura.node.evaluation import models
+from murmura.node.evaluation.general import general_report, select_general
 from murmura.node.evaluation.rows import Rows, file_rows, run_rows
 from murmura.node.evaluation.scoring import Results, Selection, measure, measure_routed, select
 from murmura.node.evaluation.staged_model import StagedModel
@@ -31,6 +32,8 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.text_model import base_bits_of
 from murmura.swarm.model_files.folder import has_weights
 
+_GENERAL: Final = "general"
+"""Is scored like a split, but reported apart from the data."""
 _LOSS_MAX: Final = 700.0
 """The perplexity of a higher loss is not a finite float."""
 
@@ -63,7 +66,8 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
     model = tuned.model
     run = models.run_of(tuned.path, paths)
     rows = _rows(model, run, paths, request.files, display.say)
-    chosen = _choose(rows, model, request)
+    base = models.base_of(tuned.path, model, run) if request.before else None
+    chosen = _choose(rows, model, run, replace(request, before=base is not None))
 
     def results(label: str, scored: Export) -> dict[str, Results]:
         library = scored.library
@@ -71,7 +75,6 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
         with display.progress(label, sum(map(len, chosen.values()))) as advance:
             return {name: score(part, request.batch, advance) for name, part in chosen.items()}
 
-    base = models.base_of(tuned.path, model, run) if request.before else None
     after = results("evaluating after tuning" if base else "evaluating", tuned)
     about = _about(tuned, after)
     unit = model.unit
@@ -117,7 +120,7 @@ def _evaluate_staged(
     display.say("Evaluating through the run's stages, whose hosts can read the rows")
     run = stored_run(paths, last_run_of(paths))
     rows = _rows(model, run, paths, request.files, display.say)
-    chosen = _choose(rows, model, request)
+    chosen = _choose(rows, model, run, request)
 
     def results(label: str, scored: StagedModel) -> dict[str, Results]:
         with display.progress(label, sum(map(len, chosen.values()))) as advance:
@@ -139,13 +142,20 @@ def _open(path: Path, paths: Paths, request: Request) -> Export:
     return replace(export, model=models.with_chat_format(export.model, trusted=trusted))
 
 
-def _choose(rows: Rows, model: models.AnyModel, request: Request) -> dict[str, Selection]:
+def _choose(
+    rows: Rows, model: models.AnyModel, run: RunSpec | None, request: Request
+) -> dict[str, Selection]:
     selections = {
         name: select(rows, split, model, limit=request.limit, tokens_max=request.tokens_max)
         for name, split in rows.splits.items()
     }
     if not any(selections.values()):
         raise ConfigError("the data has neither text nor an answer to compare")
+    has_questions = any(part.questions for part in selections.values())
+    if request.before and (has_questions or (run and run.training.rehearsal)):
+        selections[_GENERAL] = select_general(
+            model, limit=request.limit, tokens_max=request.tokens_max
+        )
     return {name: selection for name, selection in selections.items() if selection}
 
 
@@ -153,7 +163,9 @@ def _about(export: Export, results: Mapping[str, Results]) -> dict[str, Any]:
     run = export.model.run or None
     if export.library is None:
         return {"run": run, "step": export.model.step if run else None}
-    routed = Counter(name for part in results.values() for name in part.experts)
+    routed = Counter(
+        name for split, part in results.items() if split != _GENERAL for name in part.experts
+    )
     return {"run": run, "step": None, "experts": dict(routed.most_common())}
 
 
@@ -196,11 +208,13 @@ def _report(
     after: Mapping[str, Results],
     before: Mapping[str, Results] | None,
 ) -> dict[str, Any]:
-    report: dict[str, Any] = {"answers": {}, "text": {}, "rows": []}
+    report: dict[str, Any] = {"answers": {}, "text": {}, "rows": [], _GENERAL: None}
     for name, part in chosen.items():
         tuned = after[name]
         untuned = before[name] if before else None
-        if part.questions:
+        if name == _GENERAL and untuned:
+            report[name] = general_report(part, before=untuned, after=tuned)
+        elif part.questions:
             answered = [
                 {
                     "split": name,

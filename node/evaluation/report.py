@@ -27,6 +27,8 @@ def report_lines(result: Mapping[str, Any]) -> Iterator[str]:
         rows = [row for row in result["rows"] if row["split"] == split]
         for verdict in _HEADINGS:
             yield from _missed([row for row in rows if row["verdict"] == verdict])
+    if general := result.get("general"):
+        yield from _lost([r for r in general["rows"] if r["known_before"] and not r["known"]])
     table = [("", "before tuning", "after tuning" if result["run"] else "")]
     for split, score in result["answers"].items():
         label = f"{LABELS[split]} rows{_sample(score['asked'], score['rows'])}"
@@ -34,12 +36,16 @@ def report_lines(result: Mapping[str, Any]) -> Iterator[str]:
     for split, score in result["text"].items():
         label = f"{LABELS[split]} text{_sample(score['scored'], score['passages'])}"
         table.append((label, _loss(score, "_before"), _loss(score, "")))
+    if general:
+        table.append(("general knowledge", _known(general, "_before"), _known(general, "")))
     if all(before == "-" for _, before, _ in table[1:]):
         table = [(label, "", after) for label, _, after in table[1:]]
     widths = [max(len(row[column]) for row in table) for column in range(3)]
     for row in table:
         cells = (cell.ljust(width) for cell, width in zip(row, widths, strict=True) if width)
         yield "   ".join(cells).rstrip()
+    if any(s["asked"] < s["rows"] for s in result["answers"].values()):
+        yield "Not all rows were asked; `murmura eval --limit 0` sets no limit."
     if experts := result.get("experts"):
         yield "Rows by expert: " + ", ".join(f"{shown(name)} {n:,}" for name, n in experts.items())
     if result["text"]:
@@ -67,8 +73,24 @@ def _missed(rows: Sequence[Mapping[str, Any]]) -> Iterator[str]:
         yield ""
 
 
+def _lost(rows: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    for row in rows[:_MISSED_MAX]:
+        yield f"Lost general answer: {row['question']}"
+        yield f"  before    {one_line(row['answer_before'])}"
+        yield f"  after     {one_line(row['answer'])}"
+    if more := len(rows[_MISSED_MAX:]):
+        yield f"and {counted(more, 'more lost answer')}; --json has all"
+    if rows:
+        yield ""
+
+
+def _known(score: Mapping[str, Any], suffix: str) -> str:
+    known = score[f"known{suffix}"]
+    return f"{known:,} of {score['asked']:,} known ({100 * known // score['asked']}%)"
+
+
 def _sample(part: int, whole: int) -> str:
-    return f" (a sample of {whole:,})" if part < whole else ""
+    return f" ({part:,} of all {whole:,})" if part < whole else ""
 
 
 def _right(score: Mapping[str, Any], suffix: str) -> str:

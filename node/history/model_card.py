@@ -105,6 +105,12 @@ def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
             "\nThe final model answered greedily, on the node that exported it. An answer is right if it"
             " states the expected words or result and adds nothing. A possible paraphrase is undecided."
         )
+        if facts["answers"].get("general"):
+            yield (
+                "General knowledge counts the answers that mention an expected word, to built-in English"
+                " questions that are never rehearsed."
+            )
+        yield "\nThe model may invent answers to questions that its data omits."
     if not facts["contributors"]:
         return
     yield "\n## Contributors\n"

@@ -2,22 +2,32 @@
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from torch import Tensor
 
-from murmura.protocols.answers import Answers
+from murmura.protocols.answers import Answers, GeneralScore, with_general
 from murmura.protocols.run import RunSpec
-from murmura.swarm.answers.asking import ask_together
+from murmura.swarm.answers import general
+from murmura.swarm.answers.asking import BATCH_ROWS, ask_together
+from murmura.swarm.answers.questions import Question
 from murmura.swarm.answers.sampled import deadline_after, sampled_answers
 from murmura.swarm.data.corpus.split import Corpus
+from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import precision
 from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.huggingface.untuned import Untuned
 
 if TYPE_CHECKING:
     from murmura.swarm.huggingface.network import CausalLm
+    from murmura.swarm.huggingface.text_model import TokenTextModel
+
+log = logging.getLogger(__name__)
 
 
 def score_answers(
@@ -33,7 +43,7 @@ def score_answers(
     hosted.module.eval()
     try:
         with hosted.using(parameters), precision(hosted.device):
-            return sampled_answers(
+            answers = sampled_answers(
                 corpus,
                 model.tokenizer,
                 chat,
@@ -41,5 +51,30 @@ def score_answers(
                 step=run.training.steps,
                 deadline_s=deadline_s,
             )
+            return with_general(answers, _general(run, model, training_s), run.training.steps)
     finally:
         hosted.module.train()
+
+
+def _general(run: RunSpec, model: TokenTextModel, training_s: float) -> GeneralScore | None:
+    """Without adapters, a copy of the base model takes the memory that the gradient has left."""
+    assert model.chat is not None
+    if not (seconds := general.seconds_for(run, training_s)):
+        return None
+
+    def before(questions: Sequence[Question], deadline_s: float) -> list[str] | None:
+        with untuned.model() as base:
+            return ask_together(replace(model, module=base), questions, deadline_s)
+
+    try:
+        untuned = Untuned(model.module)
+        return general.sampled_general(
+            general.general_questions(model.tokenizer, model.chat, model.context),
+            before=before,
+            after=partial(ask_together, model),
+            rows=BATCH_ROWS,
+            seconds=seconds,
+        )
+    except (DataError, MemoryError, RuntimeError) as error:  # the other scores are still valid
+        log.warning("general knowledge is not scored: %s", error)
+        return None

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 import trio
 from torch import Tensor
 
-from murmura.protocols.answers import Answers
+from murmura.protocols.answers import Answers, with_general
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.staged_inference.route import GenerationError
+from murmura.swarm.answers import general
 from murmura.swarm.answers.asking import ask_in_turn
 from murmura.swarm.answers.sampled import deadline_after, sampled_answers
 from murmura.swarm.data.corpus.split import as_corpus
@@ -33,6 +35,7 @@ _SECONDS_MAX: Final = 30.0
 """Longer than in other modes, because each token waits for training calls."""
 _SHARE: Final = 0.05
 """Fraction of the run's time for the samples of all members."""
+_GENERAL_ROWS: Final = 3
 _RETRIES_S: Final = (2.0, 10.0, 60.0)
 
 
@@ -102,7 +105,7 @@ async def score_answers(
         session = partial(_ThreadSession, client, pinned=True)
         model = model_kind(run.model).language_model(session, chat)
         assert isinstance(model.codec, TokenCodec)
-        return sampled_answers(
+        answers = sampled_answers(
             as_corpus(text),
             model.codec.tokenizer,
             chat,
@@ -110,6 +113,21 @@ async def score_answers(
             step=run.training.steps,
             deadline_s=deadline_s,
         )
+        if not (seconds := general.seconds_for(run, training_s)):
+            return answers
+        untuned = replace(model, open_session=partial(session, untuned=True))
+        try:
+            found = general.sampled_general(
+                general.general_questions(model.codec.tokenizer, chat, model.context),
+                before=partial(ask_in_turn, untuned),
+                after=partial(ask_in_turn, model),
+                rows=_GENERAL_ROWS,
+                seconds=seconds,
+            )
+        except GenerationError as error:
+            log.warning("general knowledge is not scored: %s", error)
+            return answers
+        return with_general(answers, found, run.training.steps)
 
     return await trio.to_thread.run_sync(score)
 
@@ -133,10 +151,12 @@ class _StageWriter:
 
 
 class _ThreadSession:
-    def __init__(self, client: GenerationClient, *, pinned: bool) -> None:
+    def __init__(self, client: GenerationClient, *, pinned: bool, untuned: bool = False) -> None:
         self.step: int | None = None
         self._client = client
-        self._number = trio.from_thread.run_sync(partial(client.open, pinned=pinned))
+        self._number = trio.from_thread.run_sync(
+            partial(client.open, pinned=pinned, untuned=untuned)
+        )
 
     def feed(self, tokens: Sequence[int]) -> Tensor:
         prediction = trio.from_thread.run(self._client.feed, self._number, tokens)

@@ -11,9 +11,10 @@ import pytest
 
 from benchmarks.week.disk import Disks
 from murmura.node.cli.entry import run
-from murmura.swarm.answers import sampled
+from murmura.swarm.answers import general, sampled
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.learner import sample
+from murmura.swarm.rehearsal import rows
 from tests.node.losses import EXPLODED, inject_loss
 
 FULL_DISK = "full-disk"
@@ -57,6 +58,10 @@ def main():
     patch.setattr(os, "execv", _exit_for_restart)
     patch.setattr(sampled, "SECONDS_MIN", math.inf)  # a slow machine has a score too
     patch.setattr(sampled, "_ROWS_MAX", 1)
+    patch.setattr(general, "seconds_for", lambda *_: math.inf)
+    patch.setattr(general, "expected_words", lambda: {"Where?": ["Paris"]})
+    patch.setattr(general, "_TOKENS", 2)
+    patch.setattr(rows, "conversations", lambda: {"Who?": "Nobody.", "Why?": "Because."})
     patch.setattr(sample, "LENGTH_BYTES", 4)
     inject_loss(patch, EXPLODED, _DivergingSteps())
     _rest_after_steps(patch)

@@ -122,6 +122,7 @@ def check_status_at_the_end(team):
         assert section["sample"] is None
     if team.run.has_conversations:
         assert section["answers"]["taught"]["asked"] > 0
+        assert section["answers"]["general"]["asked"] > 0
         assert "taught rows right" in team.owner.command("status").stdout
 
 

@@ -26,7 +26,7 @@ def test_one_member_serves_three_faqs_after_the_others_have_left(machines):
     for machine, (name, (question, answer)) in zip(machines, FAQS.items(), strict=True):
         rows = [f"{question.format(n)},{answer}" for n in range(8)]
         (machine.home / f"{name}.csv").write_text("\n".join(["question,answer", *rows]))
-    founder.run(new)
+    founder.run(f"{new} --no-rehearse")  # a random model has nothing to keep
 
     first = founder.start(start)
     first.reaches("finished")

@@ -11,7 +11,7 @@ from murmura.node.cli.commands.new import run_file_for
 from murmura.node.cli.entry import run as cli
 from murmura.node.monitoring.status import one_line
 from murmura.node.run.last_run import keep_last_run
-from murmura.swarm.answers import sampled
+from murmura.swarm.answers import general, sampled
 from tests.node.nodes import invite_of
 from tests.node.test_collective import finished, play, train, until
 from tests.swarm.data.corpus.runs import edited, write_rows
@@ -30,12 +30,14 @@ UNSEEN = [{"question": "q?", "answer": "Zanzibar"}]
 def time_for_every_row():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sampled, "SECONDS_MIN", 120.0)
+        patch.setattr(general, "seconds_for", lambda *_: 120.0)
+        patch.setattr(general, "expected_words", lambda: {"u?": ["apples"], "v?": ["Paris"]})
         yield
 
 
 def write_run(folder, data, **options):
     model = make_folder(folder / "model", num_hidden_layers=2)
-    options = {"lr": 0.01, "batch": 6, "passes": 50.0} | options
+    options = {"lr": 0.01, "batch": 6, "passes": 50.0, "rehearse": False} | options
     text = run_file_for(str(data), model=str(model), **options)
     (folder / "run.toml").write_text(edited(text, evaluate_every=25))
 
@@ -90,6 +92,7 @@ def test_status_has_the_score_and_both_samples_but_no_advice_against_the_facts(t
         "step": 50,
         "taught": {"asked": 6, "right": 6, "rows": 6, "undecided": 0},
         "held_out": {"asked": 1, "right": 0, "rows": 1, "undecided": 0},
+        "general": {"asked": 2, "known_before": 0, "known": 1, "lost": 0},
     }
     assert (status["sample"]["prompt"], status["taught_sample"]["prompt"]) == ("q?", "u?")
     assert (status["held_out_loss"], status["best_step"], status["warnings"]) == (None, None, [])
@@ -106,6 +109,7 @@ def test_the_model_card_has_the_score_also_after_the_node_has_stopped(taught, mu
     for export in (taught[0] / "tuned", tmp_path / "offline"):
         card = (export / "README.md").read_text()
         assert "6 of 6 taught rows right; 0 of 1 held-out rows right" in card
+        assert "general knowledge: 0 of 2 before tuning, 1 after" in card
 
 
 def test_eval_counts_both_splits_before_and_after_and_names_the_missed_rows(taught, murmura):
@@ -115,6 +119,7 @@ def test_eval_counts_both_splits_before_and_after_and_names_the_missed_rows(taug
     text = murmura("eval", taught[0] / "tuned")
     assert "Missed held-out row: test.jsonl, line 1\n  question  q?\n  expected  Zanzibar" in text
     assert "0 of 6 right (0%)   6 of 6 right (100%)" in text
+    assert "general knowledge   0 of 2 known (0%)   1 of 2 known (50%)" in text
     assert "Missed taught" not in text
     assert murmura("eval", "--list").startswith("test.jsonl, line 1: q?\n")
 
@@ -124,6 +129,7 @@ def test_eval_takes_a_checkpoint_by_its_step_or_file(murmura, tmp_path):
     for how in (["--step", row["step"]], [row["path"]]):
         result = murmura("eval", *how, "--no-before", "--json", "--limit", 2)
         assert (result["step"], result["answers"]["taught"]["asked"]) == (row["step"], 2)
+        assert result["general"] is None
     assert "no checkpoint to export at step 99" in murmura("eval", "--step", 99, code=1)
 
 
@@ -234,6 +240,12 @@ def test_two_members_learn_the_facts_and_show_their_score(tmp_path, kind, murmur
             ("asked", "right", "rows"), len(rows)
         ) | {"undecided": 0}
         assert (status["answers"]["held_out"], status["held_out_loss"]) == (None, None)
+        assert status["answers"]["general"] == {
+            "asked": 2,
+            "known_before": 0,
+            "known": 1,
+            "lost": 0,
+        }
     if kind == "collective":
         result = murmura("eval", files[1], "--json", state=tmp_path / "one")
         assert counts(result) == {"new": (0, 3, 3)}

@@ -13,6 +13,7 @@ from typing import Final
 from benchmarks.scaling.runs import new_file, parsed
 from benchmarks.week.runs import OWNER, Setting
 from murmura.protocols.run import RunSpec
+from murmura.protocols.run.training import RehearsalSpec
 from tests.swarm.huggingface.families import write_family
 
 STEPS: Final = 4
@@ -40,6 +41,8 @@ def _run(folder: Path) -> RunSpec:
     run = parsed(new_file(faq, {}, model=str(model), rank=2, experts=True))
     return replace(
         run,
-        training=replace(run.training, steps=STEPS, passes=0, batch=1),
+        training=replace(
+            run.training, steps=STEPS, passes=0, batch=1, rehearsal=RehearsalSpec(context=8)
+        ),
         security=replace(run.security, owner_key=str(OWNER.peer_id)),
     )

@@ -86,7 +86,9 @@ def _is_model(path: Path) -> bool:
     "--best", is_flag=True, help="Take this node's model with the lowest validation loss."
 )
 @click.option(
-    "--before/--no-before", default=True, help="Also score the model before tuning. [default: on]"
+    "--before/--no-before",
+    default=True,
+    help="Also score the model before tuning, and ask both general-knowledge questions. [default: on]",
 )
 @click.option(
     "--list",

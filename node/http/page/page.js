@@ -287,8 +287,9 @@ function showFigures(status, section) {
 function showAnswers(answers) {
   byId("answers").hidden = !answers;
   if (!answers) return;
-  const score = ({ asked, right, rows, undecided }) => `${figure(right)} of ${figure(asked)} right${undecided ? `, ${figure(undecided)} undecided` : ""}${asked < rows ? ` (a sample of ${figure(rows)})` : ""}`;
-  list(byId("scores"), [["taught rows", answers.taught && score(answers.taught)], ["held-out rows", answers.held_out && score(answers.held_out)]]);
+  const score = ({ asked, right, rows, undecided }) => `${figure(right)} of ${figure(asked)} right${undecided ? `, ${figure(undecided)} undecided` : ""}${asked < rows ? ` (${figure(rows - asked)} more not asked)` : ""}`;
+  const general = ({ asked, known_before: before, known }) => `${figure(before)} of ${figure(asked)} before tuning, ${figure(known)} after`;
+  list(byId("scores"), [["taught rows", answers.taught && score(answers.taught)], ["held-out rows", answers.held_out && score(answers.held_out)], ["general knowledge", answers.general && general(answers.general)]]);
 }
 
 function showSamples({ sample, taught_sample: taught }) {

@@ -194,7 +194,7 @@ def test_the_score_and_both_samples_are_shown() -> None:
         "taught_sample": {"step": 40, "prompt": "When?\x07", "text": "At nine\x1b[2J"},
     }
     assert list(status_lines(report))[2:5] == [
-        "answers    11 of 12 taught rows right (a sample of 40); `murmura eval --limit 0` asks all rows",
+        "answers    11 of 12 taught rows right (28 more not asked); `murmura eval --limit 0` asks all rows",
         "sample     held out: Who? | Ann (step 40)",
         r"sample     taught: When?\x07 | At nine\x1b[2J (step 40)",
     ]

@@ -33,6 +33,7 @@ def test_there_is_a_table_for_each_mode_that_declares_one():
         ("--experts", "--experts requires --model"),
         ("--model ./m --experts --mode gossip", "excludes --mode"),
         ("--mode pipeline", "--mode pipeline requires --stages"),
+        ("--rehearse", "--rehearse requires --model"),
         ("--moe 8", "--moe requires --size"),
         ("--fedprox 0", "--fedprox requires --own-data"),
         ("--lora 4", "--lora require --model"),

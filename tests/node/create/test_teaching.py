@@ -173,3 +173,24 @@ def test_a_pipeline_without_replicas_or_copies_warns_of_losing_a_machine(
     assert ("losing one machine loses the model" in printed.err) == warns
     assert ("stages 0, 1 will exist only once" in printed.err) == warns
     assert ('copies = "always"' in printed.out) == (not flags)
+
+
+@pytest.mark.parametrize(
+    ("options", "rehearses"),
+    [
+        ({}, True),
+        ({"rehearse": False}, False),
+        ({"teach": "skill"}, False),
+        ({"teach": "skill", "rehearse": True}, True),
+    ],
+)
+def test_facts_are_rehearsed_by_default(tmp_path, model, capsys, options, rehearses):
+    run = new(write_rows(tmp_path / "faq.jsonl", faq(12)), model, **options)
+    assert (b"rehearsal" in run.canonical_bytes()) == rehearses
+    assert ("--no-rehearse" in capsys.readouterr().err) == rehearses
+
+
+def test_rehearsal_takes_its_share_of_a_length_in_hours(tmp_path, model):
+    data = write_rows(tmp_path / "faq.jsonl", faq(12))
+    ours, plain = (new(data, model, hours=0.01, rehearse=each) for each in (True, False))
+    assert ours.training.steps < 0.9 * plain.training.steps

@@ -317,7 +317,7 @@ def test_a_run_on_conversations_shows_its_score_samples_and_whole_rate(
         page = opened(f"http://127.0.0.1:{port}/", width)
         page.wait_for_selector("#rate svg")
         assert page.inner_text("#state") == "training"
-        assert page.inner_text("#scores") == "taught rows\n11 of 12 right (a sample of 40)"
+        assert page.inner_text("#scores") == "taught rows\n11 of 12 right (28 more not asked)"
         assert page.inner_text("#sample") == "held out: Who? Ann"
         assert page.inner_text("#taught") == f"taught: {MARKUP} {MARKUP}"
         assert page.locator("#rate path").count() == 2

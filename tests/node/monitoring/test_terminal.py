@@ -54,7 +54,7 @@ def test_the_end_of_a_run_on_conversations_has_the_score_and_suggests_chat() -> 
     answers = Answers(30, Score(12, 11, 40), None)
     lines = end_lines(Progress(steps=30, answers=answers), "faq", 1.0, None, suffix="", chats=True)
     assert (
-        "answers: 11 of 12 taught rows right (a sample of 40); `murmura eval --limit 0` asks"
+        "answers: 11 of 12 taught rows right (28 more not asked); `murmura eval --limit 0` asks"
         in lines
     )
     assert "then murmura chat faq\n" in lines

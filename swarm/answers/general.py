@@ -1,0 +1,106 @@
+"""General-knowledge questions, which show what tuning has cost.
+
+`general.json` is model-written, and none of its questions is rehearsed. An untuned model answers in
+its own words and at length, so these are not judged like a dataset's rows: a reply only has to
+mention an expected word early.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Sequence
+from importlib.resources import files
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from murmura.protocols.answers import GeneralScore
+from murmura.protocols.run import RunSpec
+from murmura.protocols.run.chat import ChatFormat
+from murmura.swarm.answers.matching import final_part
+from murmura.swarm.answers.questions import Question
+from murmura.swarm.answers.sampled import Ask
+from murmura.swarm.answers.words import contains, words_of
+from murmura.swarm.data.chat.errors import UnsupportedError
+from murmura.swarm.data.chat.render import render_prompt
+from murmura.swarm.data.examples.example import Message
+from murmura.swarm.model_files.folder import has_weights
+
+if TYPE_CHECKING:
+    from tokenizers import Tokenizer
+
+_TOKENS: Final = 20
+_REASONING_TOKENS: Final = 512
+_SHARE: Final = 0.2
+"""Of a run's time, for its final score."""
+_SECONDS_MIN: Final = 2.0
+_SECONDS_MAX: Final = 120.0
+
+
+def expected_words() -> dict[str, list[str]]:
+    """Return the accepted answers by question."""
+    return dict(json.loads(files(__package__).joinpath("general.json").read_bytes()))
+
+
+def general_questions(tokenizer: Tokenizer, chat: ChatFormat, context: int) -> list[Question]:
+    """Return those that the format can ask, and that leave room for an answer."""
+    questions = []
+    for index, (text, (expected, *others)) in enumerate(expected_words().items()):
+        try:
+            rendered = render_prompt(chat, [Message("user", text)])
+        except UnsupportedError:
+            continue
+        reasons = chat.thinking or not final_part(expected, rendered)
+        question = Question(
+            tokenizer.encode(rendered, add_special_tokens=False).ids,
+            expected,
+            tokens_max=_REASONING_TOKENS if reasons else _TOKENS,
+            start=index,
+            prompt_text=rendered,
+            text=text,
+            alternatives=tuple(others),
+        )
+        if 0 < len(question.prompt) <= context - _TOKENS:
+            questions.append(question)
+    return questions
+
+
+def is_known(question: Question, reply: str) -> bool:
+    """Tell whether a reply has an expected word outside its reasoning."""
+    words = words_of(final_part(reply, question.prompt_text))
+    return any(contains(words, words_of(e)) for e in (question.expected, *question.alternatives))
+
+
+def general_score(known: Sequence[tuple[bool, bool]]) -> GeneralScore:
+    """Count what was known before and after tuning."""
+    return GeneralScore(
+        asked=len(known),
+        known_before=sum(before for before, _ in known),
+        known=sum(after for _, after in known),
+        lost=known.count((True, False)),
+    )
+
+
+def seconds_for(run: RunSpec, training_s: float) -> float:
+    """Return the time that a run may spend on these questions; 0 if it is too short, or has no base."""
+    seconds = min(_SECONDS_MAX, _SHARE * training_s)
+    return seconds if seconds >= _SECONDS_MIN and has_weights(Path(run.model.folder)) else 0.0
+
+
+def sampled_general(
+    questions: Sequence[Question], *, before: Ask, after: Ask, rows: int, seconds: float
+) -> GeneralScore | None:
+    """Ask both models the same questions, `rows` at a time. Return None if there is time for none."""
+    deadline_s = time.monotonic() + seconds
+    known: list[tuple[bool, bool]] = []
+    for start in range(0, len(questions), rows):
+        began_s = time.monotonic()
+        chosen = questions[start : start + rows]
+        if not ((old := before(chosen, deadline_s)) and (new := after(chosen, deadline_s))):
+            break
+        known += zip(map(is_known, chosen, old), map(is_known, chosen, new), strict=True)
+        now_s = time.monotonic()
+        has_nothing_to_lose = not general_score(known).known_before
+        if has_nothing_to_lose or now_s - began_s > deadline_s - now_s:
+            break
+    return general_score(known) if known else None

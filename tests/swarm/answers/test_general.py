@@ -1,0 +1,59 @@
+import itertools
+import math
+
+from benchmarks.answers.scoring import GENERAL
+from murmura.node.evaluation.general import general_report
+from murmura.node.evaluation.report import report_lines
+from murmura.node.evaluation.scoring import Results, Selection
+from murmura.protocols.answers import GeneralScore
+from murmura.swarm.answers.general import expected_words, is_known, sampled_general
+from murmura.swarm.answers.questions import Question
+from murmura.swarm.answers.words import words_of
+from murmura.swarm.rehearsal.rows import conversations
+
+QUESTIONS = [Question([1], "7", 20, n, text=f"Day {n}?", alternatives=("seven",)) for n in range(6)]
+
+
+def replying(*replies):
+    """A model that runs out of time after these."""
+    return lambda asked, _: (
+        [replies[q.start] for q in asked] if asked[-1].start < len(replies) else None
+    )
+
+
+def score(before, after):
+    return sampled_general(QUESTIONS, before=before, after=after, rows=2, seconds=math.inf)
+
+
+def test_rehearsal_the_score_and_the_benchmark_share_no_question():
+    for one, other in itertools.combinations((conversations(), expected_words(), GENERAL), 2):
+        assert not {*map(words_of, one)} & {*map(words_of, other)}
+
+
+def test_repeating_a_question_does_not_answer_it():
+    for text, words in (expected_words() | GENERAL).items():
+        assert not any(is_known(Question([1], word, 20, 0), text) for word in words), text
+
+
+def test_only_whole_words_outside_the_reasoning_count():
+    assert is_known(QUESTIONS[0], "A week has **Seven** days, which")
+    for reply in ("17", "7.5", "seventy", "<think>7</think>8", ""):
+        assert not is_known(QUESTIONS[0], reply), reply
+
+
+def test_only_questions_that_both_models_have_answered_count():
+    assert score(replying(*"777077"), replying(*"70077")) == GeneralScore(4, 3, 2, 2)
+    assert score(replying(*"777777"), replying()) is None
+
+
+def test_a_base_model_that_knows_nothing_is_not_asked_further():
+    assert score(replying(*"000000"), replying(*"000000")).asked == 2
+
+
+def test_eval_shows_the_answers_that_were_lost():
+    before, after = (Results(dict(enumerate(replies))) for replies in ("777700", "7\x1b7700"))
+    general = general_report(Selection(QUESTIONS, 6, [], 0), before=before, after=after)
+    text = "\n".join(report_lines({"run": "a", "answers": {}, "text": {}, "general": general}))
+    assert text.startswith("Lost general answer: Day 1?\n  before    7\n")
+    assert text.endswith("4 of 6 known (66%)   3 of 6 known (50%)")
+    assert (text.count("Lost"), text.count("\x1b")) == (1, 0)
