@@ -16,9 +16,9 @@ REHEARSED_TOKENS_MAX: Final = 512
 class RehearsalSpec:
     """`[training.rehearsal]`: keeps the model close to its base on built-in generic conversations."""
 
-    share: Annotated[float, Range(0.01, 1.0)] = 0.25
+    share: Annotated[float, Range(0.01, 1.0)] = 0.5
     """Rehearsed conversations per training sample."""
-    weight: Annotated[float, Range(0.001, 100.0)] = 1.0
+    weight: Annotated[float, Range(0.001, 100.0)] = 2.0
     """The weight of their mean KL divergence from the base model in the training loss."""
     context: Annotated[int, Range(REHEARSED_TOKENS_MIN, REHEARSED_TOKENS_MAX)] = 64
     """They are cut to this many tokens."""

@@ -17,7 +17,9 @@ def rehearsing(run, rehearsal):
 
 
 def test_the_conversations_of_stored_runs_never_change():
-    assert hashlib.sha256(json.dumps(conversations()).encode()).hexdigest()[:16] == "HASH"
+    assert (
+        hashlib.sha256(json.dumps(conversations()).encode()).hexdigest()[:16] == "6b4378e863f16b20"
+    )
 
 
 @pytest.mark.parametrize("share", [0.01, 0.3, 0.5, 1.0])

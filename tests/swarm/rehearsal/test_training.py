@@ -19,6 +19,8 @@ from murmura.swarm.pipeline.trainer.data import load_dataset
 from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.rehearsal.divergence import divergence, soft_labels_of
 from murmura.swarm.rehearsal.rows import rehearsed_rows, turn_at
+from tests.swarm.data.corpus.runs import faq, new, write_rows
+from tests.swarm.huggingface.current import write_current
 from tests.swarm.rehearsal.test_rows import rehearsing
 
 RANKS = [2, pytest.param(0, marks=pytest.mark.slow)]
@@ -149,3 +151,18 @@ def test_training_drifts_less_on_conversations_that_it_has_not_rehearsed(run_wit
             learner.train_batch()
         drifts.append(sum(drift(learner.hosted.module.network, base, row) for row in unseen))
     assert drifts[0] < drifts[1] / 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rank", [0, 2])
+@pytest.mark.parametrize("family", ["qwen3_moe", "gpt_oss", "gemma3", "qwen3_5", "mamba"])
+def test_other_architectures_rehearse_their_base_model(tmp_path, family, rank):
+    model = write_current(family, tmp_path / "model")
+    run = new(write_rows(tmp_path / "faq.jsonl", faq(2)), model, rank=rank)
+    task = open_task(rehearsing(run, replace(run.training.rehearsal, context=8)))
+    module, tokens = task.build(0), torch.arange(3, 43).view(2, -1)
+    before = module(tokens)
+    with Untuned(tuned(module)).model() as base:
+        error = (base(tokens) - before).norm(dim=2).median()
+    assert error < 0.1 * (module(tokens) - before).norm(dim=2).median()
+    task.loss(module, task.batch_at([0, 1])).backward()
