@@ -21,7 +21,10 @@ if TYPE_CHECKING:
 def rehearsal_for(found: Survey, choices: Choices, model: ModelFolder) -> RehearsalSpec | None:
     """Needs only the tokenizer. Raises ConfigError, DataError."""
     if choices.rehearse and not model.has_weights:
-        raise ConfigError("a model without weights knows nothing to rehearse", "omit --rehearse")
+        raise ConfigError(
+            "a model without weights knows nothing to rehearse",
+            "use `murmura new PATH --no-rehearse`",
+        )
     is_usual = model.has_weights and found.teach == "facts"
     if not (is_usual if choices.rehearse is None else choices.rehearse):
         return None
