@@ -41,6 +41,10 @@ def write_run(mode, folder, owner_dir):
     text = command(owner_dir, "new", data, *common, "--rehearse", *OPTIONS[mode]).stdout
     # This limit would make members with their own data skip the steps of an extension.
     text = re.sub(r"passes_max = \S+", "passes_max = 1e6", text)
+    text, found = re.subn(
+        r"(?m)^share = .*\n(.*\n)context = .*", r"share = 0.1\n\1context = 8", text
+    )
+    assert found == 1, "a little rehearsal is enough"
     path = folder / "run.toml"
     path.write_text(text)
     return path, data
