@@ -19,7 +19,7 @@ LIVE = $(shell ls -r tests/deploy/live/test_*.py)
 # Tests start hundreds of Python processes, each of which would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install setup demo docs reference lint test test-journeys test-install test-processes test-deploy test-all soak format clean
+.PHONY: help install setup demo docs reference lint test test-journeys test-install test-processes test-gpu test-deploy test-all soak format clean
 
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -79,6 +79,9 @@ test-install: setup ## Install the last commit with only its declared dependenci
 test-processes: JOBS = $(shell nproc)
 test-processes: setup ## Every test that starts real processes, including the journeys.
 	$(PYTEST) -m "process and not soak"
+
+test-gpu: setup ## The tests of the simulated GPU on a real one.
+	$(BIN)/python -m tests.devices
 
 # Its network, mounts and processes exist only in these namespaces. The shell reaps orphans.
 test-deploy: JOBS = 3

@@ -190,6 +190,8 @@ class RunContext:
     """Whether the run's owner has banned a peer."""
     files: GivenFiles = field(default_factory=GivenFiles)
     """The files that this node serves to members by hash."""
+    gpu_full: Callable[[], None] = lambda: None
+    """Reports that the mode has stopped for lack of GPU memory. The node restarts once there is more."""
 
     @property
     def me(self) -> PeerID:

@@ -111,8 +111,12 @@ def _devices(setting: str) -> Iterator[Finding]:
     if setting == MPS:
         yield from verify_mps()
         return
-    yield find_gpus()
-    yield from (gpus := [] if "cpu" in device_names(setting) else verify_gpus())
+    gpus = []
+    if "cpu" in device_names(setting):
+        yield Finding("gpu", True, "not checked: the setting `device` selects the CPU")
+    else:
+        yield find_gpus()
+        yield from (gpus := verify_gpus())
     yield from device_choice(setting, gpus)
 
 

@@ -2,55 +2,62 @@
 
 from __future__ import annotations
 
-import importlib.util
 import json
-import re
 import subprocess
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from murmura.node.doctor.finding import Finding
+from murmura.node.host.gpus import has_driver, installed_gpus, remedy, torch_build
 from murmura.swarm.hosting.device_names import ALL, MPS, device_names, names_several
 
-_DRIVER: Final = Path("/proc/driver/nvidia/gpus")
-_MODEL: Final = re.compile(r"^Model:\s*(\S.*)$", re.MULTILINE)
-_BUILT_FOR: Final = re.compile(r"^(cuda|hip)\b.*=\s*['\"]", re.MULTILINE)
 _CHECK: Final = (sys.executable, "-P", "-m", "murmura.node.doctor.gpu_check")
 _CHECK_S: Final = 120.0
+NOT_FOUND: Final = "PyTorch finds no GPU; training uses the CPU"
 HINT: Final = "install a driver and a PyTorch build that support this GPU (see pytorch.org), or use `murmura run --device cpu`"
 
 
-def find_gpus(driver: Path = _DRIVER, torch_version: str | None = None) -> Finding:
-    """Report the GPUs that NVIDIA's driver finds. No finding here keeps a node from working.
+def find_gpus(driver: Path | None = None, torch_version: str | None = None) -> Finding:
+    """Report the machine's GPUs. No finding here keeps a node from working.
 
     Args:
+      driver: the directory in which NVIDIA's Linux driver lists them.
       torch_version: the text of torch's `version.py`; None reads the installed torch's.
     """
-    found = [name for path in sorted(driver.glob("*/information")) if (name := _model(path))]
-    if not found:
+    if not (found := installed_gpus(driver)):
         return Finding("gpu", True, "none; training uses the CPU")
-    names = ", ".join(found)
-    version = _torch_version() if torch_version is None else torch_version
-    if version and not _BUILT_FOR.search(version):
-        line = "see pytorch.org to install a CUDA build"
-        return Finding("gpu", True, f"{names}, not used: this PyTorch build is CPU-only; {line}")
+    names = ", ".join(gpu.name for gpu in found)
+    if (build := torch_build(torch_version)) == "cpu":
+        detail = f"{names}, not used: this PyTorch build is CPU-only"
+        return Finding("gpu", True, detail, remedy(found, build))
     return Finding("gpu", True, f"{names}; used for training if it passes the check")
 
 
 def verify_gpus(
-    driver: Path = _DRIVER,
+    driver: Path | None = None,
     torch_version: str | None = None,
     *,
     command: Sequence[str] = _CHECK,
     timeout_s: float = _CHECK_S,
 ) -> list[Finding]:
     """Compare each GPU's results with the CPU's. Starts nothing without a GPU, or with a CPU-only torch."""
-    version = _torch_version() if torch_version is None else torch_version
-    if not (any(driver.glob("*/information")) and _BUILT_FOR.search(version)):
+    if (build := torch_build(torch_version)) == "cpu" or not (found := installed_gpus(driver)):
         return []
-    return _checked(command, timeout_s)
+    hint = remedy(found, build) or HINT
+    findings = [
+        replace(each, hint=hint) if each.hint == HINT else each
+        for each in _checked(command, timeout_s)
+    ]
+    # The graphics of a laptop's CPU, or a card without a driver, may never have been meant for this.
+    is_expected = build == "rocm" or (
+        found[0].vendor == "nvidia" and (found[0].driver or has_driver())
+    )
+    return [
+        replace(each, ok=not is_expected) if each.detail == NOT_FOUND else each for each in findings
+    ]
 
 
 def verify_mps(*, command: Sequence[str] = _CHECK, timeout_s: float = _CHECK_S) -> list[Finding]:
@@ -76,7 +83,11 @@ def _checked(command: Sequence[str], timeout_s: float) -> list[Finding]:
 
 def device_choice(setting: str, checked: Sequence[Finding]) -> list[Finding]:
     """Compare the setting `device` with the GPUs that `verify_gpus` has checked, in their order."""
-    working = [f"cuda:{index}" for index, finding in enumerate(checked) if finding.ok]
+    working = [
+        f"cuda:{index}"
+        for index, finding in enumerate(checked)
+        if finding.ok and finding.detail != NOT_FOUND
+    ]
     if setting == "auto" and len(working) > 1:
         idle = ", ".join(working[1:])
         return [
@@ -84,7 +95,7 @@ def device_choice(setting: str, checked: Sequence[Finding]) -> list[Finding]:
                 "devices", True, f"{working[0]}; `murmura run --device all` would also use {idle}"
             )
         ]
-    if not names_several(setting):
+    if setting in ("auto", "cpu", MPS):
         return []
     if set(device_names(setting)) == {"cpu"}:
         return [Finding("devices", True, ", ".join(device_names(setting)))]
@@ -93,22 +104,6 @@ def device_choice(setting: str, checked: Sequence[Finding]) -> list[Finding]:
         reason = f"missing or not working: {', '.join(missing)}"
         hint = "`murmura run --device all` uses the GPUs that work" if working else HINT
         return [Finding("devices", False, reason, hint)]
+    if not names_several(setting):
+        return []
     return [Finding("devices", True, ", ".join(working if setting == ALL else names) or "cpu")]
-
-
-def _model(path: Path) -> str:
-    try:
-        model = _MODEL.search(path.read_text("utf-8", "replace"))
-    except OSError:
-        return ""
-    return model.group(1).strip() if model else ""
-
-
-def _torch_version() -> str:
-    spec = importlib.util.find_spec("torch")
-    if spec is None or spec.origin is None:
-        return ""
-    try:
-        return (Path(spec.origin).parent / "version.py").read_text("utf-8", "replace")
-    except OSError:
-        return ""

@@ -7,14 +7,15 @@ import json
 import sys
 
 from murmura.node.doctor.finding import Finding
-from murmura.node.doctor.gpu import HINT
+from murmura.node.doctor.gpu import HINT, NOT_FOUND
 from murmura.swarm.hosting.device import check_device, describe_device, gpu_named, gpus
 from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.hosting.memory import is_device_full
 
 
 def check_gpus(*names: str) -> list[Finding]:
     """Return one finding per named GPU, or else per CUDA device."""
-    missing = Finding("gpu check", False, "the driver lists a GPU, but PyTorch finds none", HINT)
+    missing = Finding("gpu check", False, NOT_FOUND, HINT)
     return [_check(device) for device in names or gpus()] or [missing]
 
 
@@ -22,7 +23,9 @@ def _check(name: str) -> Finding:
     try:
         error = check_device(device := gpu_named(name))
     except DeviceError as failure:
-        return Finding("gpu check", False, str(failure), HINT)
+        is_full = is_device_full(failure.__cause__ or failure)
+        hint = "stop the other programs that use it" if is_full else HINT
+        return Finding("gpu check", False, str(failure), hint)
     detail = f"{describe_device(device)} matches the CPU (relative error {error:.1e})"
     return Finding("gpu check", True, detail)
 

@@ -118,6 +118,8 @@ class NodeConfig:
     """Volunteers' own programs come first; 0 asks for an equal share."""
     cpu_bfloat16: bool = True
     """Train wide models with bfloat16 matrix products on a CPU that has instructions for them."""
+    float16: bool = True
+    """Train with float16 matrix products on a GPU whose tensor cores lack bfloat16."""
     compile: bool = True
     """Use torch.compile after 15 minutes of training. A CPU needs a C++ compiler for it."""
     memory_max_mb: Annotated[int, Range(256, 1 << 24)] | None = None
@@ -213,7 +215,9 @@ class NodeConfig:
 
     @property
     def speedups(self) -> Speedups:
-        return Speedups(fused=True, cpu_bfloat16=self.cpu_bfloat16, compile=self.compile)
+        return Speedups(
+            fused=True, cpu_bfloat16=self.cpu_bfloat16, float16=self.float16, compile=self.compile
+        )
 
     @property
     def threads_per_device(self) -> int:

@@ -6,13 +6,11 @@ import functools
 import subprocess
 import sys
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
+from murmura.node.host.gpus import has_driver
 from murmura.swarm.hosting.device_names import ALL, device_names
 
-_DRIVERS: Final = ("/dev/nvidiactl", "/dev/kfd", "/dev/dxg")
-"""NVIDIA, AMD and WSL."""
 _QUERY: Final = (sys.executable, "-P", "-m", "murmura.node.host.gpu_memory")
 _TIMEOUT_S: Final = 120.0
 
@@ -30,9 +28,9 @@ def device_count(wanted: str) -> int:
     return max(1, len(_free_bytes(wanted) if wanted == ALL else device_names(wanted)))
 
 
-@functools.cache
-def _free_bytes(wanted: str) -> tuple[int, ...]:
-    if "cpu" in device_names(wanted) or not any(Path(driver).exists() for driver in _DRIVERS):
+def measure_free_bytes(wanted: str) -> tuple[int, ...]:
+    """Return the free memory of each working GPU of a `device` setting. Takes seconds."""
+    if "cpu" in device_names(wanted) or not has_driver():
         return ()
     try:
         done = subprocess.run(
@@ -41,6 +39,9 @@ def _free_bytes(wanted: str) -> tuple[int, ...]:
         return tuple(map(int, done.stdout.rpartition(b"\n")[2].split()))
     except (OSError, ValueError, subprocess.SubprocessError):
         return ()  # training and `murmura doctor` report the cause
+
+
+_free_bytes = functools.cache(measure_free_bytes)
 
 
 def _main(wanted: str) -> None:

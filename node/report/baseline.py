@@ -42,19 +42,28 @@ def agreement(learner: Learner, network: nn.Module, batch: Batch) -> Agreement:
 
 
 def steps_per_second(
-    run: RunSpec, network: nn.Module, batch: Batch, device: torch.device, seconds: float
+    run: RunSpec,
+    network: nn.Module,
+    batch: Batch,
+    device: torch.device,
+    seconds: float,
+    *,
+    in_float16: bool = False,
 ) -> float:
     """Train as `Trainer` does, with fused AdamW and clipping, in the learner's precision."""
     network.to(device).train()
     optimizer = torch.optim.AdamW(network.parameters(), lr=run.optimizer.lr, fused=True)
+    scaler = torch.GradScaler(device.type, enabled=in_float16)
     tokens = batch.x.long()
 
     def step() -> float:
-        with precision(device):
+        with torch.autocast(device.type, torch.float16) if in_float16 else precision(device):
             loss = _loss(network, tokens.to(device))
-        loss.backward()
+        scaler.scale(loss).backward()
+        scaler.unscale_(optimizer)
         nn.utils.clip_grad_norm_(network.parameters(), run.optimizer.clip_norm)
-        optimizer.step()
+        scaler.step(optimizer)
+        scaler.update()
         optimizer.zero_grad()
         return float(loss.item())  # waits for the device
 

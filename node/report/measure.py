@@ -83,7 +83,7 @@ def _measure(
         device,
         seed=run.seed,
         spare_bytes=spare_bytes,
-        speedups=Speedups(fused=True),
+        speedups=Speedups(fused=True, float16=True),
     )
     ours = rate(learner.train_batch, seconds / 2)
 
@@ -98,11 +98,15 @@ def _measure(
     lengths = [min(length, model.context - index) for index, length in enumerate(_COMPARED_LENGTHS)]
     compared = random_task(run, lengths).batch_at(range(len(lengths)))
     agreement = baseline.agreement(learner, network, compared)
-    del learner
+    float16 = learner.passes.acceleration.float16
+    in_float16 = float16 is not None and not float16.problem
+    del learner, float16
     devices.release_cache(device)
 
     say("training with a plain transformers loop")
-    plain = baseline.steps_per_second(run, network, batches(0), torch.device(device), seconds / 2)
+    plain = baseline.steps_per_second(
+        run, network, batches(0), torch.device(device), seconds / 2, in_float16=in_float16
+    )
     step_tokens = run.training.batch * model.context
     return Report(
         versions=_versions(),
@@ -110,7 +114,7 @@ def _measure(
         threads=torch.get_num_threads(),
         gpus=len(devices.gpus()),
         device=devices.describe_device(device),
-        precision=_precision_name(torch.device(device)),
+        precision="float16 autocast" if in_float16 else _precision_name(torch.device(device)),
         parameters=model.parameters,
         batch=run.training.batch,
         context=model.context,

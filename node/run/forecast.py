@@ -131,6 +131,13 @@ def check_fits(spec: RunSpec, config: NodeConfig, *, spare_bytes: int | None = N
     return f"{part.name} {describe_need(spec, part, machine)}"
 
 
+def fits_gpu(spec: RunSpec, config: NodeConfig, gpu_bytes: int) -> bool:
+    """Tell whether a node would accept the run if it started with this much free GPU memory."""
+    machine = replace(_machine(config), gpu_bytes=gpu_bytes)
+    parts = _candidates(spec, config)
+    return not parts or any(_fits(spec, part, machine) for part in parts)
+
+
 def largest_need(
     spec: RunSpec, machine: Machine, parts: tuple[Forecast, ...] = ()
 ) -> Machine | None:

@@ -48,16 +48,22 @@ def build_services(participation: Participation) -> Iterable[Service]:
         ended=files.end.wait,
         feed=files.shards.feed if files.shards else None,
     )
+    from murmura.node.training.gpu_watch import open_watch  # loads torch
+
+    watches = []
+    if gpu := open_watch(machine, run):
+        context = dataclasses.replace(context, gpu_full=gpu.ran_out_of_memory)
+        watches.append(gpu)
     if not run.security.verify:
-        return (TrainingService(participation, build_mode(context), files),)
+        return (TrainingService(participation, build_mode(context), files, gpu), *watches)
     evidence = participation.evidence or evidence_of(participation)
     mode = build_mode(dataclasses.replace(context, proven=evidence.found))
     assert isinstance(mode, Judging)  # no other run is verified
     evidence.judges = mode.judges
     if isinstance(mode, RemembersJudges):
         evidence.is_judge = mode.is_judge
-    training = TrainingService(participation, mode, files)
-    return (training,) if evidence is participation.evidence else (training, evidence)
+    training = TrainingService(participation, mode, files, gpu)
+    return (training, *watches, *([] if evidence is participation.evidence else [evidence]))
 
 
 def evidence_of(participation: Participation) -> EvidenceService:

@@ -63,6 +63,7 @@ from murmura.swarm.recutting import Recutter, Recutting
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
 
 if TYPE_CHECKING:
+    from murmura.node.training.gpu_watch import GpuWatch
     from murmura.swarm.resources import Resources
     from murmura.swarm.staged_inference.client import GenerationClient
 
@@ -90,11 +91,16 @@ class TrainingService:
     """Runs a mode on this node."""
 
     def __init__(
-        self, participation: Participation, mode: Mode, files: RunFiles | None = None
+        self,
+        participation: Participation,
+        mode: Mode,
+        files: RunFiles | None = None,
+        gpu: GpuWatch | None = None,
     ) -> None:
         self._participation = participation
         self._machine = participation.machine
         self._mode = mode
+        self._gpu = gpu
         self._resources: Resources | None = None
         self.name = mode.name
         self._refused = ""
@@ -106,14 +112,19 @@ class TrainingService:
         self._has_drained = False
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        if self._machine.lifecycle.takes_work:
+        can_compute = self._gpu is None or await self._gpu.works()
+        if can_compute and self._machine.lifecycle.takes_work:
             with trio.CancelScope() as self._running:
                 await self._run_mode(task_status)
         await trio.sleep_forever()
 
     def end(self) -> None:
-        """Cancel the mode of a node that has drained."""
+        """Cancel the mode of a node that has drained, or whose GPU has failed."""
         self._running.cancel()
+
+    async def _end_after(self, event: trio.Event) -> None:
+        await event.wait()
+        self.end()
 
     async def _run_mode(self, task_status: trio.TaskStatus[None]) -> None:
         # Loads torch: this module is imported before READY.
@@ -160,6 +171,8 @@ class TrainingService:
             trio.open_nursery() as nursery,
         ):
             self._resources = resources
+            if self._gpu is not None:
+                nursery.start_soon(self._end_after, self._gpu.failed)
             if (target := heap_target_bytes(run, machine.config)) is not None:
                 nursery.start_soon(trim_above, target)
             try:
@@ -224,6 +237,8 @@ class TrainingService:
 
     async def drain(self, deadline_s: float) -> None:
         """Let the mode hand over, then checkpoint what remains; replicated state matters less."""
+        if self._gpu is not None and self._gpu.failed.is_set():
+            return  # the state is unreadable, or in the middle of a step
         self._participation.checkpoints.leave_with(self._mode.parts())
         if self._resources is not None:
             self._resources.interrupt(_STEP_SHARE * deadline_s)
@@ -245,7 +260,7 @@ class TrainingService:
 
     def progress(self) -> Progress:
         """Return the training progress in O(1)."""
-        if problem := self._refused or self._files.problem:
+        if problem := self._refused or self._files.problem or (self._gpu and self._gpu.problem):
             return Progress(finished=False, problems=(problem,))
         progress = self._mode.progress()
         if self._files.is_downloading:
@@ -304,6 +319,8 @@ class TrainingService:
     def status(self) -> dict[str, Any]:
         """Return the mode's status section: the common fields, then its own."""
         progress = dataclasses.asdict(self.progress())
+        if self._gpu is not None and self._gpu.warning:  # about the machine, so not for exports
+            progress["warnings"] += (self._gpu.warning,)
         return (
             progress
             | {"problems": list(progress["problems"]), "warnings": list(progress["warnings"])}

@@ -25,7 +25,7 @@ class DataSource(Protocol):
         """Prepare these positions in this order, in place of earlier ones. The run stops near `end`."""
 
     def has(self, positions: Sequence[int]) -> bool:
-        """Tell whether these positions can be read without blocking."""
+        """Tell whether these positions can be read without blocking. Any thread may ask."""
 
     async def ready(self, positions: Sequence[int]) -> None:
         """Wait until `has` is true. It stays so until another call returns."""

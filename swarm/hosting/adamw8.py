@@ -15,11 +15,15 @@ from torch import Tensor
 
 from murmura.protocols.run import AdamWSpec
 from murmura.swarm.hosting.adamw import adamw_step
+from murmura.swarm.hosting.device import free_bytes
 from murmura.swarm.hosting.exact import sqrt
-from murmura.swarm.hosting.flat import spans, zeros_like
+from murmura.swarm.hosting.flat import SPAN_ELEMENTS, spans, zeros_like
 
 _BLOCK: Final = 64
 _GOLDEN: Final = 0.6180339887498949
+_GPU_SPAN_ELEMENTS: Final = 1 << 24
+_FREE_BYTES_PER_ELEMENT: Final = 128
+"""Four times the temporaries, because a step that runs out of memory cannot be repeated."""
 
 
 class FlatAdamW8:
@@ -42,7 +46,7 @@ class FlatAdamW8:
     def apply(self, gradient: Tensor, *, rate: float, step: int) -> None:
         # With rounding to nearest, a moment that decays by less than half a code never changes.
         dither = (0.5 + step * _GOLDEN) % 1.0
-        for span in spans(len(gradient)):
+        for span in spans(len(gradient), None if gradient.is_cpu else _gpu_span(gradient.device)):
             first, second = self._first.read(span), self._second.read(span).square_()
             adamw_step(
                 self._spec,
@@ -56,6 +60,12 @@ class FlatAdamW8:
             )
             self._first.write(span, first, dither)
             self._second.write(span, sqrt(second), dither)
+
+
+def _gpu_span(device: torch.device) -> int:
+    """Return the elements to update at once. A span takes 70 kernels, whatever its size."""
+    fitting = free_bytes(device) // _FREE_BYTES_PER_ELEMENT // _BLOCK * _BLOCK
+    return max(SPAN_ELEMENTS, min(fitting, _GPU_SPAN_ELEMENTS))
 
 
 def decode_moment(codes: Tensor, scales: Tensor) -> Tensor:

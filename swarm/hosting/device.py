@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import gc
 import logging
+import re
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
 from typing import Any, Final
 
 import torch
@@ -14,6 +16,7 @@ from torch import Tensor, nn
 
 from murmura.swarm.hosting.device_names import ALL, MPS, device_names
 from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.hosting.memory import is_device_full
 from murmura.swarm.system.readings import available_memory_bytes
 
 log = logging.getLogger(__name__)
@@ -24,10 +27,27 @@ METAL = "mps"
 """The torch device type that `--device mps` selects. It shares the host's memory and has no float64."""
 _BFLOAT16_CAPABILITY: Final = 8
 """Older GPUs only emulate bfloat16, which is slower than float32."""
+_FLOAT16_CAPABILITY: Final = 7
+_NO_TENSOR_CORES: Final = re.compile(r"GTX 16|\bMX\d|\bT\d{3}")
+"""The smaller Turing chips, such as the GTX 1660, MX450 and T1000."""
 _ERROR_MAX: Final = 0.05
 """Relative to the CPU's result. Rounding to bfloat16 causes about a tenth of this."""
 _LAUNCH_S: Final = 0.002
 """Per layer: about 200 kernels in both directions, at an assumed 10 microseconds each."""
+
+
+@dataclass(slots=True)
+class Choice:
+    """What `find_device` has found. Like a GPU's context and its faults, it belongs to the process."""
+
+    gpu: str | None = None
+    failures: tuple[str, ...] = ()
+    """Why GPUs were passed over."""
+    was_full: bool = False
+    """One of them only lacked free memory."""
+
+
+choice = Choice()
 
 
 def _backend() -> Any:
@@ -57,16 +77,23 @@ def find_device(wanted: str) -> str:
     wanted = device_names(wanted)[0]
     if wanted == "cpu":
         return wanted
-    found = gpus()
-    if wanted in ("auto", ALL):
-        for device in found:
-            try:
-                return find_device(device)
-            except DeviceError as error:
-                log.warning("GPU not used: %s", error)
-        return "cpu"
-    check_device(device := gpu_named(wanted))
-    return device
+    is_optional = wanted in ("auto", ALL)
+    failures: list[str] = []
+    for name in gpus() if is_optional else [wanted]:
+        try:
+            check_device(device := gpu_named(name))
+        except DeviceError as error:
+            if not is_optional:
+                choice.failures = (str(error),)
+                raise
+            log.warning("GPU not used: %s", error)
+            failures.append(str(error))
+        else:
+            choice.gpu = device
+            choice.failures = tuple(failures)
+            return device
+    choice.failures = tuple(failures) or ("PyTorch finds no GPU",)
+    return "cpu"
 
 
 def find_devices(wanted: str) -> list[str]:
@@ -104,13 +131,34 @@ def check_device(device: str) -> float:
             _backend().set_device(device)
         actual = _trial(torch.device(device))
     except RuntimeError as failure:
-        reason = str(failure).strip().partition("\n")[0]
-        raise DeviceError(f"{device} cannot compute: {reason}") from failure
+        choice.was_full |= is_device_full(failure)
+        raise _unusable(device, failure) from failure
     errors = [(a - e).norm() / e.norm() for a, e in zip(actual, expected, strict=True)]
     error = float(torch.stack(errors).max())
     if not error <= _ERROR_MAX:  # also NaN
         raise DeviceError(f"{device} computes wrong results: {error:.0%} off the CPU's")
     return error
+
+
+def usable_bytes(device: str) -> int:
+    """Return the memory of a GPU that other programs leave to this one. Safe on any thread.
+
+    Raises DeviceError after a lasting fault.
+    """
+    if _is_metal(device):  # it has no such faults
+        return free_bytes(device) + int(_metal().current_allocated_memory())
+    backend = _backend()
+    try:
+        backend.set_device(device)  # or this thread could open the first GPU as well
+        backend.current_stream(device).query()  # reports a fault, and does not wait
+        return int(backend.mem_get_info(device)[0] + backend.memory_reserved(device))
+    except RuntimeError as failure:
+        raise _unusable(device, failure) from failure
+
+
+def _unusable(device: str, failure: RuntimeError) -> DeviceError:
+    reason = str(failure).strip().partition("\n")[0]
+    return DeviceError(f"{device} cannot compute: {reason}")
 
 
 @torch.enable_grad()
@@ -208,12 +256,23 @@ def on_host(blocks: Iterable[Tensor]) -> Iterator[Tensor]:
 
 def precision(device: torch.device) -> AbstractContextManager[object]:
     """Return the context for a forward pass: bfloat16 matrix products on a GPU that has hardware for them."""
-    if (
-        device.type == ACCELERATOR
-        and _backend().get_device_capability(device)[0] >= _BFLOAT16_CAPABILITY
-    ):
+    if _generation(device) >= _BFLOAT16_CAPABILITY:
         return torch.autocast(device.type, torch.bfloat16)
     return nullcontext()
+
+
+def needs_float16(device: torch.device) -> bool:
+    """Tell whether a GPU has tensor cores for float16 but not for bfloat16, as a T4 or V100 has."""
+    return _generation(device) == _FLOAT16_CAPABILITY
+
+
+def _generation(device: torch.device) -> int:
+    """Return the major compute capability, or 0 where it does not describe the tensor cores."""
+    if device.type != ACCELERATOR:
+        return 0
+    major: int = _backend().get_device_capability(device)[0]
+    name = _backend().get_device_properties(device).name
+    return 0 if major == _FLOAT16_CAPABILITY and _NO_TENSOR_CORES.search(name) else major
 
 
 def cpu_has_bfloat16() -> bool:

@@ -21,11 +21,12 @@ from murmura.swarm.hosting.schedule import is_decayed
 SPAN_ELEMENTS: Final = 1 << 20
 
 
-def spans(elements: int) -> Iterator[slice]:
+def spans(elements: int, size: int | None = None) -> Iterator[slice]:
     """Divide a vector into spans, so that temporaries stay small and long loops report progress."""
-    for start in range(0, elements, SPAN_ELEMENTS):
+    size = size or SPAN_ELEMENTS
+    for start in range(0, elements, size):
         advance()
-        yield slice(start, min(elements, start + SPAN_ELEMENTS))
+        yield slice(start, min(elements, start + size))
 
 
 def zeros_like(vector: Tensor, dtype: torch.dtype | None = None) -> Tensor:

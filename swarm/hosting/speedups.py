@@ -12,6 +12,7 @@ class Speedups:
 
     fused: bool = False
     cpu_bfloat16: bool = False
+    float16: bool = False
     compile: bool = False
 
 

@@ -7,7 +7,7 @@ import os
 import time
 import warnings
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,13 +15,14 @@ import torch
 from torch import nn
 
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.device import cpu_has_bfloat16, precision
+from murmura.swarm.hosting.device import cpu_has_bfloat16, free_bytes, needs_float16, precision
 from murmura.swarm.hosting.device_names import MPS
 from murmura.swarm.hosting.errors import StepInterruptedError
 from murmura.swarm.hosting.memory import is_device_full
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.progress import allowing
 from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
+from murmura.swarm.learner.float16 import Float16
 from murmura.swarm.models.contract import StageModule
 
 log = logging.getLogger(__name__)
@@ -64,6 +65,9 @@ class Acceleration:
         )
         if self._cpu_bfloat16:
             log.info("training with bfloat16 products (`murmura run --no-cpu-bfloat16` does not)")
+        # Rounding to 16 bits would swamp the difference between two perturbed losses.
+        self._is_exact = run.is_zeroth_order
+        self.float16 = Float16(hosted) if wanted.float16 and _suits_float16(hosted) else None
         self._parts: list[nn.Module] = []
         if isinstance(module, StageModule):
             if wanted.fused:
@@ -80,9 +84,23 @@ class Acceleration:
 
     def precision(self) -> AbstractContextManager[object]:
         """Return the context for a forward pass."""
+        if self._is_exact:
+            return nullcontext()
+        if self.float16 is not None and self.float16.is_active:
+            return torch.autocast(self._device.type, torch.float16)
         if self._cpu_bfloat16 and torch.is_grad_enabled():
             return torch.autocast("cpu", torch.bfloat16)
         return precision(self._device)
+
+    @contextmanager
+    def without_autocast(self) -> Iterator[None]:
+        """For losses whose small differences matter."""
+        before = self._is_exact
+        self._is_exact = True
+        try:
+            yield
+        finally:
+            self._is_exact = before
 
     def differentiate(self, passes: Callable[[], float]) -> float:
         """Call forward and backward passes that leave no gradient if they fail, and return the loss."""
@@ -121,6 +139,16 @@ class Acceleration:
             finally:
                 for part in self._compiled:
                     del part.forward
+
+
+def _suits_float16(hosted: HostedModule) -> bool:
+    """Autocast copies the trained weights, and an overflow would stay in batch norm's statistics."""
+    return (
+        needs_float16(hosted.device)
+        and hosted.flat.dtype == torch.float32
+        and free_bytes(hosted.device) >= 2 * hosted.flat.nbytes
+        and not any(getattr(part, "track_running_stats", False) for part in hosted.module.modules())
+    )
 
 
 def _claim_cache() -> None:

@@ -28,6 +28,7 @@ from murmura.swarm.learner.microbatches import Microbatches
 from murmura.swarm.learner.model import NO_CORRECTION, Correction, Evaluator, TrainedBatch
 from murmura.swarm.learner.passes import FurtherDevices, NoOptimizer, Passes
 from murmura.swarm.learner.perturbation import Perturbation
+from murmura.swarm.learner.prefetch import NextBatch
 from murmura.swarm.learner.sample import Sample, Turns
 from murmura.swarm.learner.task import Batch, Batches, Evaluation, Task
 
@@ -79,6 +80,11 @@ class Learner:
         acceleration = Acceleration(run, self.hosted, speedups, spare_bytes)
         self.passes = Passes(self.hosted, microbatches, task.loss, acceleration)
         self.workers = workers
+        self.has_samples: Callable[[Sequence[int]], bool] = lambda positions: True
+        """Whether drawing these would need no download."""
+        self._next = NextBatch()
+        if not self.flat.is_cpu:
+            self.passes.before_waiting = self._next.prepare
         module = self.hosted.module
         if run.training.rehearsal and task.text is not None:
             task.prepare(module)
@@ -96,6 +102,13 @@ class Learner:
     @property
     def evaluator(self) -> Evaluator:
         return self
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """Why it trains more slowly than its devices could. Any thread may read this."""
+        float16 = self.passes.acceleration.float16
+        own = (float16.problem,) if float16 and float16.problem else ()
+        return *own, *(self.workers.warnings if self.workers else ())
 
     def named_parameters(self) -> list[tuple[str, torch.nn.Parameter]]:
         """Return the trained parameters with their names, in the module's order."""
@@ -115,9 +128,16 @@ class Learner:
     def batch_of(self, step: int) -> tuple[Batch | None, int | None]:
         """Return a step's batch, and its size if the quota sets it. The quota may skip a step."""
         if self.quota is None:
-            return self.batches(step), None
+            return self._next.take(self.batches, step, then=step + 1), None
         positions = self.quota.positions(step)
-        return self.task.batch_at(positions) if positions else None, len(positions)
+        return self._in_order(positions) if positions else None, len(positions)
+
+    def _in_order(self, positions: Sequence[int]) -> Batch:
+        """Return these samples, and expect as many of those that follow them."""
+        following = tuple(position + len(positions) for position in positions)
+        is_useful = not self.flat.is_cpu and self.has_samples(following)
+        then = following if is_useful else None
+        return self._next.take(self.task.batch_at, tuple(positions), then=then)
 
     def batch_at(self, positions: Sequence[int]) -> Batch:
         return self.task.batch_at(positions)
@@ -140,7 +160,7 @@ class Learner:
         if progress >= (warmup := self._run.optimizer.warmup_steps):
             # A peer that joins later has a new optimizer state, which needs its own warmup.
             rate *= min(1.0, (self.hosted.version + 1) / max(1, min(warmup, _LATE_WARMUP_STEPS)))
-        return self._train(self.task.batch_at(positions), scale * rate, correction)
+        return self._train(self._in_order(positions), scale * rate, correction)
 
     def _train(self, batch: Batch, rate: float, correction: Correction) -> TrainedBatch:
         hosted = self.hosted
@@ -190,7 +210,7 @@ class Learner:
         return self._compute(batch, gradient=True), self.hosted.gradient()
 
     def _compute(self, batch: Batch, *, gradient: bool) -> float:
-        if self.workers is not None:
+        if self.workers is not None and (gradient or len(batch.x) > 1):
             return self.workers.compute(self.passes, batch, gradient=gradient)
         return self.passes.compute(batch, len(batch.x), gradient=gradient)
 
@@ -207,6 +227,13 @@ class Learner:
             return self.loss_on(vector, batch)
         finally:
             self.hosted.module.train()
+
+    @torch.no_grad()
+    def sample_scores(self, vector: Tensor, samples: Sequence[Batch]) -> list[float]:
+        """Return the `score` of each single sample in full precision, loading the vector (n,) once."""
+        with self.hosted.using(vector), self.passes.acceleration.without_autocast():
+            loaded = self.hosted.in_use
+            return [self.score(loaded, sample) for sample in samples]
 
     @torch.no_grad()
     def perturbed_loss(self, origin: Tensor, perturbation: Perturbation, batch: Batch) -> float:

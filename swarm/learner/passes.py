@@ -50,29 +50,37 @@ class Passes:
         self.microbatches = microbatches
         self._loss = loss
         self.acceleration = acceleration
+        self.before_waiting: Callable[[], None] = lambda: None
+        """Work for the host once all backward passes are queued on the device."""
 
     def compute(self, share: Batch, samples: int, *, gradient: bool) -> float:
         """Return a share's part of the mean loss over a batch of this many samples.
 
-        With `gradient`, also accumulate its gradient. Raises torch.OutOfMemoryError.
+        With `gradient`, also accumulate its gradient. May run out of memory.
         """
         if not len(share.x):
             return 0.0
         if not gradient:
             return self.microbatches.retrying(lambda: self._evaluate(share, samples))
-        passes = functools.partial(self._differentiate, share, samples)
-        return self.microbatches.retrying(lambda: self.acceleration.differentiate(passes))
+        plain = functools.partial(self._differentiate, share, samples)
+        passes = functools.partial(self.acceleration.differentiate, plain)
+        if (float16 := self.acceleration.float16) is not None:
+            trial = functools.partial(self._differentiate, share.take([0]), samples)
+            passes = functools.partial(float16.differentiate, passes, trial=trial)
+        return self.microbatches.retrying(passes)
 
     def _differentiate(self, share: Batch, samples: int) -> float:
+        float16 = self.acceleration.float16
         values = []
         try:
             for loss in self._losses(share, samples):
-                self.hosted.backpropagate(loss)
+                self.hosted.backpropagate(float16.scaled(loss) if float16 else loss)
                 values.append(loss.detach())
+            self.before_waiting()
+            return float(sum(torch.stack(values).tolist()))
         except BaseException:
             self.hosted.reset_gradient()
             raise
-        return float(sum(torch.stack(values).tolist()))
 
     @torch.no_grad()
     def _evaluate(self, share: Batch, samples: int) -> float:
@@ -92,7 +100,9 @@ class FurtherDevices(Protocol):
     active: tuple[str, ...]
     """Those that are connected, and take part in the next batch."""
     restarts: int
-    warnings: tuple[str, ...]
+
+    @property
+    def warnings(self) -> tuple[str, ...]: ...
 
     def compute(self, own: Passes, batch: Batch, *, gradient: bool) -> float:
         """Like `Passes.compute` for the whole batch. The learner's accumulator receives the sum."""

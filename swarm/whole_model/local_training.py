@@ -19,6 +19,7 @@ from murmura.swarm.data.corpus.split import as_corpus
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.hosting.memory import is_device_full
 from murmura.swarm.hosting.speedups import Speedups
 from murmura.swarm.learner.answering import score_answers
 from murmura.swarm.learner.learner import Learner
@@ -95,6 +96,7 @@ class LocalTraining:
         learner = open_learner(
             self._run, task, batches, wanted, seed=seed, spare_bytes=spare_bytes, speedups=speedups
         )
+        learner.has_samples = self._context.source.has
         if idle := idle_gpus(wanted, learner.hosted.device):
             self._advice = (f"idle GPUs: {', '.join(idle)}; `murmura run --device all` uses them",)
             log.warning("%s", *self._advice)
@@ -126,9 +128,11 @@ class LocalTraining:
         return True
 
     def stop_if_out_of_memory(self, error: Exception, activity: str) -> bool:
-        """Report a lack of memory, which a restart would meet again. Return False for other errors."""
+        """Report a lack of memory, which an immediate restart would meet again. Return False for other errors."""
         problem = memory_problem(error, activity)
         self.problem = problem or self.problem
+        if is_device_full(error):
+            self._context.gpu_full()
         return problem is not None
 
     # --- results ---
@@ -213,7 +217,7 @@ class LocalTraining:
             waiting_for=HALTED if divergence and divergence.halted else None,
             problems=tuple(dict.fromkeys(filter(None, problems))),
             diverged=any(diverged),
-            warnings=(*self._advice, *(self._workers.warnings if self._workers else ())),
+            warnings=(*self._advice, *(self.learner.warnings if self.learner else ())),
         )
 
     def detail(self) -> dict[str, Any]:

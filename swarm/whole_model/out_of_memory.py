@@ -21,7 +21,7 @@ def memory_problem(error: Exception, activity: str) -> str | None:
     """Log a lack of memory and return its text for the status. None for any other error."""
     if is_device_full(error):
         where = "GPU"
-        advice = "Stop other programs that use it and restart, or use `murmura run --device cpu`"
+        advice = "Training resumes when other programs free some; otherwise use `murmura run --device cpu`"
     elif is_out_of_memory(error):
         where = "machine"
         advice = "Free some memory and restart"

@@ -6,12 +6,17 @@ import os
 import sys
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+import torch
 
 from benchmarks.week.disk import Disks
 from murmura.node.cli.entry import run
+from murmura.node.training import gpu_watch
 from murmura.swarm.answers import general, sampled
+from murmura.swarm.hosting import device
+from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.learner import sample
 from murmura.swarm.rehearsal import rows
@@ -20,6 +25,7 @@ from tests.node.losses import EXPLODED, inject_loss
 FULL_DISK = "full-disk"
 DIVERGENCE = "divergence"
 SLOW_STEPS = "slow-steps"
+DEVICE_FAULT = "device-fault"
 RESTART = "restart.json"
 _REST_S = 0.2
 
@@ -46,6 +52,34 @@ def _rest_after_steps(patch):
     patch.setattr(HostedModule, "apply", resting)
 
 
+def _fail_like_a_gpu(patch):
+    """The CPU is watched as a GPU is. Its fault begins in a step, and lasts as long as the process."""
+    faults = []
+
+    def failing(method):
+        def call(*args, **named):
+            if method.__name__ == "apply" and (Path.home() / DEVICE_FAULT).exists():
+                faults.append("CUDA error: unspecified launch failure")
+                (Path.home() / DEVICE_FAULT).unlink(missing_ok=True)
+            if faults:
+                raise torch.AcceleratorError(faults[0])
+            return method(*args, **named)
+
+        return call
+
+    def usable_bytes(gpu):
+        if faults:
+            raise DeviceError(faults[0])
+        return 1 << 30
+
+    for name in ("apply", "state", "snapshot"):
+        patch.setattr(HostedModule, name, failing(getattr(HostedModule, name)))
+    watched = SimpleNamespace(
+        gpus=lambda: ["cpu"], choice=device.Choice("cpu"), usable_bytes=usable_bytes
+    )
+    patch.setattr(gpu_watch, "device", watched)
+
+
 def _exit_for_restart(executable, command_line):
     """A pause or an amendment re-executes the daemon. Forking it again saves seconds of imports."""
     (Path.home() / RESTART).write_text(json.dumps([command_line[1:], dict(os.environ)]))
@@ -64,6 +98,7 @@ def main():
     patch.setattr(rows, "conversations", lambda: {"Who?": "Nobody.", "Why?": "Because."})
     patch.setattr(sample, "LENGTH_BYTES", 4)
     inject_loss(patch, EXPLODED, _DivergingSteps())
+    _fail_like_a_gpu(patch)
     _rest_after_steps(patch)
     disks = Disks()
     disks.full = _FullFolders()

@@ -16,7 +16,7 @@ from murmura.node.modes import MODES
 from murmura.node.run.file import read_run_file
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.run.traits import Feature
-from tests.contract.launcher import DIVERGENCE, FULL_DISK, SLOW_STEPS
+from tests.contract.launcher import DEVICE_FAULT, DIVERGENCE, FULL_DISK, SLOW_STEPS
 from tests.contract.members import Member
 from tests.contract.runs import write_run
 from tests.node.processes import daemons
@@ -39,6 +39,7 @@ def test_a_run_from_start_to_finish(mode, tmp_path_factory):
             check_extension(team)
             check_pause(team)
             check_kill(team)
+            check_device_fault(team)
             check_full_disk(team)
             check_stop_and_resume(team)
         check_divergence(team)
@@ -167,6 +168,15 @@ def check_kill(team):
     team.guest.start()
     assert team.guest.step() >= stored
     team.guest.until_past(team.guest.step())
+
+
+def check_device_fault(team):
+    stored = team.guest.stored_step()
+    (team.guest.state_dir / DEVICE_FAULT).touch()
+    team.guest.until_status(lambda status: status["services"]["gpu"]["node_restarts"] == 1)
+    assert team.guest.step() >= stored
+    team.guest.until_past(team.guest.step())
+    team.owner.until_past(team.owner.step())
 
 
 def check_full_disk(team):

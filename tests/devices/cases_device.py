@@ -13,16 +13,17 @@ from torch import nn
 from murmura.node.doctor.gpu_check import check_gpus
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.device import find_device, free_bytes, precision
+from murmura.swarm.hosting.device import find_device, find_devices, free_bytes, precision
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.hosting.progress import Activity, watch_layers
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
-from tests.devices.card import CARD, NAME
+from tests.devices.card import CARD, NAME, SETTING
 from tests.swarm.learner.test_learner import RUN
 
 
 def test_the_simulation_has_the_rules_of_a_gpu(card):
+    card.require_simulation()
     before = free_bytes(CARD)
     x = torch.ones(256, device=CARD)
     assert free_bytes(CARD) == before - 1024
@@ -38,7 +39,9 @@ def test_the_simulation_has_the_rules_of_a_gpu(card):
 
 
 def test_a_working_gpu_is_used(card):
-    assert find_device("auto") == find_device("cuda") == NAME
+    assert find_device(SETTING) == NAME
+    card.require_simulation()
+    assert find_device("auto") == NAME
     (finding,) = check_gpus()
     assert finding.ok
     assert finding.detail.startswith("card:0 (simulated, 8 GB) matches the CPU")
@@ -68,7 +71,7 @@ def test_a_faulty_gpu_is_reported_and_not_used(card, caplog, fault, value, messa
 def test_bfloat16_needs_hardware_support(card, capability, enabled):
     card.capability = capability
     with precision(CARD):
-        assert torch.is_autocast_enabled("card") == enabled
+        assert torch.is_autocast_enabled(CARD.type) == enabled
 
 
 def test_a_backward_pass_is_followed_on_the_device_thread(card):
@@ -98,3 +101,20 @@ def test_a_round_copies_its_blocks_without_waiting_for_the_whole_queue(card, mon
         assert card.waits == 0
         results.append((gradient, learner.flat.cpu()))
     torch.testing.assert_close(*results, rtol=0, atol=0)
+
+
+def test_a_second_gpu_trains_and_does_not_mix_with_the_first(card):
+    card.count = 2
+    assert find_devices("all") == [NAME, "card:1"]
+    with pytest.raises(RuntimeError, match="device"):
+        torch.ones(2, device=NAME) + torch.ones(2, device="card:1")
+    task = open_task(RUN)
+
+    def trained(device):
+        learner = Learner(RUN, task, task.batches(0, salt=b""), seed=1, device=device)
+        learner.train_batch()
+        assert str(learner.flat.device) == device
+        return learner.evaluate().loss
+
+    with torch.autograd.set_multithreading_enabled(True):
+        assert trained(find_device("cuda:1")) == pytest.approx(trained("cpu"), rel=1e-4)

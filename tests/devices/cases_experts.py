@@ -48,6 +48,7 @@ def test_a_layer_and_its_experts_can_share_a_gpu(card, router, k):
 
 @pytest.mark.parametrize("backward", [False, True])
 def test_rows_that_do_not_fit_are_computed_in_parts_with_the_same_result(card, backward):
+    card.require_simulation()
     x = rows(200)
     call = (Backward(str(UID), 1, 0), x, rows(200, seed=2)) if backward else (FORWARD, x)
 
@@ -64,6 +65,8 @@ def test_rows_that_do_not_fit_are_computed_in_parts_with_the_same_result(card, b
 
 
 def test_a_full_gpu_answers_busy_until_there_is_room(card):
+    card.require_simulation()
+
     async def main():
         async with nodes(2) as (_, (asker, host)):
             await host_on(host, NAME)

@@ -13,10 +13,10 @@ def test_the_byte_transformer_with_the_copy_on_the_host(card, monkeypatch):
     monkeypatch.setattr(decoder, "free_bytes", lambda device: 0)
     model = ByteTransformerSpec(layers=3, width=32, context=24)
     check(model, build_stage(model, 1, 0, 0)(TOKENS), device=NAME)
-    assert card.products
+    card.assert_products()
 
 
 def test_a_hugging_face_model(card, tmp_path):
     model, _ = describe(write_family("smollm2", tmp_path), tied=False)
     check(model, build_stage(model, 1, 0, 0)(TOKENS), device=NAME)
-    assert card.products
+    card.assert_products()

@@ -9,6 +9,7 @@ import pytest
 import torch
 
 from murmura.node.run.file import read_run_file
+from murmura.swarm.hosting.speedups import Speedups
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 from tests.devices.card import NAME
@@ -23,12 +24,14 @@ from tests.swarm.huggingface.folders import make_folder
 )
 def learner_on(request, tmp_path_factory):
     folder = tmp_path_factory.mktemp("run")
-    make_folder(folder / "model", hidden_size=64)
+    make_folder(folder / "model", hidden_size=64, tie_word_embeddings=True)
     run = read_run_file(write_run(folder, "collective", rank=4 if request.param else 0))
     if request.param:
         run = replace(run, model=replace(run.model, base_bits=request.param))
     task = open_task(run, kept_in=folder)
-    return lambda device: Learner(run, task, task.batches(0, salt=b""), seed=1, device=device)
+    return lambda device, **options: Learner(
+        run, task, task.batches(0, salt=b""), seed=1, device=device, **options
+    )
 
 
 def test_training_and_evaluation_match_the_cpu(card, learner_on):
@@ -36,7 +39,32 @@ def test_training_and_evaluation_match_the_cpu(card, learner_on):
         return learner.train_batch().loss, learner.train_batch().loss, learner.evaluate().loss
 
     assert losses(learner_on(NAME)) == pytest.approx(losses(learner_on("cpu")), rel=1e-4)
-    assert card.products
+    card.assert_products()
+
+
+def test_tied_embeddings_stay_tied(card, learner_on):
+    network = learner_on(NAME).hosted.module.network
+    assert network.get_input_embeddings().weight is network.get_output_embeddings().weight
+
+
+@pytest.mark.parametrize("recomputes", [pytest.param(False, marks=pytest.mark.slow), True])
+@pytest.mark.parametrize(
+    ("capability", "dtype", "error"),
+    [((7, 5), torch.float16, 0.01), ((8, 0), torch.bfloat16, 0.05)],
+)
+def test_gradients_under_autocast_match_the_cpu(
+    card, learner_on, capability, dtype, error, recomputes
+):
+    card.capability = capability
+    learner = learner_on(NAME, speedups=Speedups(fused=True, float16=True))
+    module, seen = learner.hosted.module, []
+    module.network.get_output_embeddings().register_forward_hook(lambda *a: seen.append(a[2].dtype))
+    if recomputes:
+        module.activation_budget = 0
+    _, expected = learner_on("cpu")._differentiate(learner.batches(0))
+    _, actual = learner._differentiate(learner.batches(0))
+    assert actual.cpu().dist(expected) < error * expected.norm()
+    assert (seen[-1], learner.warnings, module.can_chunk) == (dtype, (), True)
 
 
 @pytest.mark.slow

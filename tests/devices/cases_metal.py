@@ -26,6 +26,7 @@ def metal(card, monkeypatch):
             return getattr(torch.card, name)
 
     card.has_float64 = False
+    card.is_metal = True
     monkeypatch.setattr(device, "ACCELERATOR", "cuda")
     monkeypatch.setattr(device, "METAL", "card")
     monkeypatch.setattr(device, "_metal", Metal)
@@ -47,7 +48,8 @@ def test_it_is_used_on_request_once_it_matches_the_cpu(metal):
         device.find_device("mps")
 
 
-def test_a_machine_without_it_says_so():
+def test_a_machine_without_it_says_so(card):
+    card.require_simulation()
     (finding,) = check_gpus("mps")
     assert not finding.ok
     assert "no Apple GPU" in finding.detail
@@ -67,3 +69,11 @@ def test_every_mode_trains_without_float64(metal, tmp_path, mode):
     ours, _ = train_on(write_run(tmp_path, mode, peers=2), "mps", "cpu")
     assert metal.products > 40  # more than the check of the device
     assert all(tensor.isfinite().all() for tensor in ours.values())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", TABLES)
+def test_every_mode_recovers_from_metals_out_of_memory_error(metal, tmp_path, mode):
+    metal.allocation_max = 100_000
+    train_on(write_run(tmp_path, mode), "mps")
+    assert metal.refused

@@ -12,12 +12,13 @@ from safetensors.torch import load_file
 import murmura
 from murmura.node.script.attach import attach
 from murmura.swarm.learner.sample import Turns
-from tests.devices.card import CARD
+from tests.contract import runs as contract_runs
+from tests.devices.card import CARD, NAME, SETTING
 from tests.devices.runs import TABLES, write_run
 from tests.node.nodes import invite_of
 from tests.node.script import scripts
 from tests.node.script.test_attach import make_model, run_of
-from tests.node.test_collective import play, train
+from tests.node.test_collective import play, train, until
 
 
 @pytest.fixture(autouse=True)
@@ -43,7 +44,8 @@ def train_on(run_file, *devices):
                 m.last_error for n in nodes for m in n.machine.services.members if m.last_error
             ]
             await trio.sleep(0.05)
-        for service in services:
+        for service, device in zip(services, devices, strict=True):
+            assert service.status()["device"] == ("cpu" if device == "cpu" else NAME)
             await service.export(folder / "model.safetensors", {})
             results.append(load_file(folder / "model.safetensors"))
             (folder / "model.safetensors").unlink()
@@ -55,9 +57,13 @@ def train_on(run_file, *devices):
 
 
 @pytest.mark.parametrize("mode", TABLES)
-def test_a_gpu_and_a_cpu_train_together(card, tmp_path, mode):
-    ours, theirs = train_on(write_run(tmp_path, mode, peers=2), "cuda", "cpu")
-    assert card.products > 40  # more than the check of the device
+@pytest.mark.parametrize(
+    "major", [pytest.param(6, marks=pytest.mark.slow), pytest.param(7, marks=pytest.mark.slow), 8]
+)
+def test_a_gpu_and_a_cpu_train_together(card, tmp_path, mode, major):
+    card.capability = major, 0
+    ours, theirs = train_on(write_run(tmp_path, mode, peers=2), SETTING, "cpu")
+    card.assert_products(more_than=40)  # more than the check of the device
     assert all(tensor.isfinite().all() for tensor in ours.values())
     if mode in ("collective", "pipeline"):
         torch.testing.assert_close(ours, theirs, rtol=0, atol=0)
@@ -67,8 +73,8 @@ def test_a_gpu_and_a_cpu_train_together(card, tmp_path, mode):
 def test_a_gpu_trains_each_router(card, tmp_path, router):
     run_file = write_run(tmp_path, "moe")
     run_file.write_text(f'{run_file.read_text()}router = "{router}"\n')
-    (trained,) = train_on(run_file, "cuda")
-    assert card.products > 40
+    (trained,) = train_on(run_file, SETTING)
+    card.assert_products(more_than=40)
     assert all(tensor.isfinite().all() for tensor in trained.values())
 
 
@@ -78,7 +84,7 @@ def test_a_node_recovers_from_out_of_memory(card, tmp_path, mode):
     card.allocation_max = 100_000  # the logits of a batch take 131,072
     (actual,) = train_on(run_file, "auto")
     assert card.refused
-    assert card.products > 40
+    card.assert_products(more_than=40)
     if mode != "moe":  # its experts step once per microbatch
         shutil.rmtree(tmp_path / "node1/runs")  # the same identity draws the same batches
         (expected,) = train_on(run_file, "cpu")
@@ -105,3 +111,21 @@ def test_an_attached_script_averages_with_one_on_the_cpu(card, tmp_path):
     ours, theirs = scripts.play(tmp_path, run, script(CARD, 1), script("cpu", 2))
     torch.testing.assert_close(ours, theirs, rtol=0, atol=0)
     assert not torch.equal(ours[0], next(make_model(1).parameters()))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["collective", "gossip", "routed"])
+def test_an_older_card_tunes_a_model_in_float16(card, tmp_path, caplog, mode):
+    async def script(world):
+        node = await world.node(
+            run=str(run_file), data=str(data), device=SETTING, threads=1, nice=0
+        )
+        status = await until(await train(world, node), lambda s: s["finished"] or s["problems"])
+        assert status["problems"] == []
+
+    card.capability = 7, 5
+    run_file, data = contract_runs.write_run(mode, tmp_path, tmp_path / "owner")
+    with caplog.at_level("INFO"):
+        play(tmp_path, script)
+    assert "training with float16 products" in caplog.text
+    assert "in float32" not in caplog.text

@@ -9,13 +9,14 @@ from murmura.node.host.config import NodeConfig
 from murmura.node.report import random_run
 from murmura.node.report.figures import table
 from murmura.node.report.measure import measure
+from tests.devices.card import SETTING
 from tests.node.report.test_report import TINY
 
 
 @pytest.fixture
 def report(card, monkeypatch):
     monkeypatch.setattr(random_run, "SIZES", (TINY,))
-    return lambda say=print: measure(NodeConfig(device="cuda"), 0.0, say)
+    return lambda say=print: measure(NodeConfig(device=SETTING), 0.0, say)
 
 
 def test_both_loops_run_on_the_gpu_and_one_model_is_there_at_a_time(card, report):
@@ -43,3 +44,11 @@ def test_running_out_of_memory_is_explained(card, report):
 
     with pytest.raises(NodeError, match="failed on this device: card out of memory"):
         report(say)
+
+
+@pytest.mark.slow
+def test_an_older_card_is_measured_in_float16(card, report):
+    card.capability = 7, 5
+    found = report()
+    assert found.precision == "float16 autocast"
+    assert 1e-5 < found.agreement.gradient_error < 0.01

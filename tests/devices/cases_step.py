@@ -10,14 +10,19 @@ import transformers
 
 from murmura.node.run.file import read_run_file
 from murmura.protocols.run import AdamWSpec
+from murmura.swarm.hosting import flat
 from murmura.swarm.hosting.adamw import FlatAdamW
+from murmura.swarm.hosting.adamw8 import FlatAdamW8
 from murmura.swarm.huggingface.causal_lm import CausalLm
 from murmura.swarm.huggingface.loss import example_losses
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
-from tests.devices.card import NAME
+from murmura.swarm.models import footprint
+from tests.devices.card import CARD, NAME
+from tests.devices.learners import learner_of
 from tests.node.test_huggingface import write_run
 from tests.swarm.huggingface.folders import make_folder
+from tests.swarm.learner.test_learner import RUN
 
 LAYERS = 2
 SHARED_PROMPT = [([3, 4, 5, 6, 7, 8, 9], 5), ([3, 4, 5, 11, 12], 4), ([3, 4, 5, 6, 14, 2], 5)]
@@ -72,7 +77,7 @@ def test_packed_examples_take_one_attention_call_per_layer(card, monkeypatch, ki
 
     monkeypatch.setattr(torch.nn.functional, "scaled_dot_product_attention", counted)
     torch.testing.assert_close(results(NAME), results("cpu"), rtol=1e-3, atol=1e-5)
-    assert (calls.count("card"), calls.count("cpu")) == (LAYERS, LAYERS * len(examples))
+    assert (calls.count(CARD.type), calls.count("cpu")) == (LAYERS, LAYERS * len(examples))
 
 
 @pytest.mark.parametrize("decayed", [0, 7, 20])
@@ -86,3 +91,58 @@ def test_the_fused_optimizer_takes_the_steps_of_the_cpu(card, decayed):
         return [vector.cpu() for vector in (parameters, *optimizer.vectors().values())]
 
     torch.testing.assert_close(state(NAME), state("cpu"))
+
+
+def test_8_bit_adamw_takes_the_steps_of_the_cpu_in_larger_spans(card, monkeypatch):
+    def stepped(device):
+        drawn = torch.randn(2, 1000, generator=torch.Generator().manual_seed(0)).to(device)
+        FlatAdamW8(AdamWSpec(), drawn[0], decayed_elements=300).apply(drawn[1], rate=0.1, step=0)
+        return drawn[0].cpu()
+
+    monkeypatch.setattr(flat, "SPAN_ELEMENTS", 64)
+    torch.testing.assert_close(stepped(NAME), stepped("cpu"))
+    assert card.calls["addcdiv"] + card.calls["addcdiv_"] == 1
+
+
+def test_loss_chunks_grow_with_the_memory(card, tmp_path, monkeypatch):
+    make_folder(tmp_path / "model", hidden_size=64)
+    run = read_run_file(write_run(tmp_path, "collective", rank=0))
+    task = open_task(run, kept_in=tmp_path)
+    learner = Learner(run, task, task.batches(0, salt=b""), seed=1, device=NAME)
+    module, batch = learner.hosted.module, learner.batches(0)
+    monkeypatch.setattr(footprint, "LOSS_CHUNK_LOGITS", run.model.vocabulary)
+
+    def scored(budget):
+        module.activation_budget = budget
+        card.calls.clear()
+        return learner.score(learner.flat, batch), card.calls["nll_loss_forward"]
+
+    expected, chunks = scored(0)
+    actual, fewer = scored(module.activations.size(batch.x.numel(), footprint.Savings()) * 3 // 4)
+    assert actual == pytest.approx(expected, rel=1e-5)
+    assert fewer <= chunks / 8
+
+
+def test_the_next_batch_is_drawn_before_the_step_waits_for_the_gpu(card):
+    learner, drawn = learner_of(RUN, NAME), []
+
+    def draw(step, batches=learner.batches):
+        drawn.append((step, card.waits))
+        return batches(step)
+
+    learner.batches = draw
+    card.reset()
+    for _ in range(2):
+        learner.train_batch()
+    assert drawn == [(0, 0), (1, 0), (2, 3)]
+
+
+def test_a_wrong_guess_is_discarded_and_none_needs_a_download(card, monkeypatch):
+    learner, drawn = learner_of(RUN, NAME), []
+    monkeypatch.setattr(
+        learner.task, "batch_at", lambda at: drawn.append(at[0]) or learner.batches(0)
+    )
+    learner.has_samples = lambda positions: max(positions) < 10
+    for start in (0, 2, 8):
+        learner.train_samples(range(start, start + 2), progress=0, scale=1)
+    assert drawn == [0, 2, 4, 8]

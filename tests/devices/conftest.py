@@ -4,12 +4,15 @@ import gc
 
 import pytest
 
+from murmura.swarm.hosting import device
+
 
 @pytest.fixture
-def card():
-    """The simulated accelerator's state, with default limits."""
+def card(monkeypatch):
+    """The GPU's state, with default limits."""
     from tests.devices.card import state
 
+    monkeypatch.setattr(device, "choice", device.Choice())
     gc.collect()
     gc.freeze()  # later collections skip the libraries
     state.reset()

@@ -5,8 +5,10 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
+from murmura.node.errors import NodeError
 from murmura.swarm.data.legacy.text import read_text
 from tests.node.processes import Daemon
 from tests.patience import PATIENCE_S
@@ -57,7 +59,9 @@ def start(started: list[Daemon], folder: Path, launcher: str, *flags: str) -> Da
 def until(node: Daemon, reached: Callable[[dict], object]) -> dict:
     """Return the first status that meets a condition."""
     deadline_s = time.monotonic() + PATIENCE_S
-    while not reached(status := node.ask("status")):
+    while True:
+        with suppress(NodeError):  # it may be restarting
+            if reached(status := node.ask("status")):
+                return status
         assert time.monotonic() < deadline_s, node.tail()
         time.sleep(0.1)
-    return status

@@ -1,4 +1,4 @@
-"""Device code on the simulated accelerator (`card.py`), which changes torch for the whole process."""
+"""Device code on the simulated accelerator (`simulated.py`), which changes torch for the whole process."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import torch
 from safetensors.torch import load_file
 
 from murmura.node.doctor.gpu import verify_gpus
-from tests.devices.runs import start, until, write_run
+from tests.devices.runs import TABLES, start, until, write_run
 from tests.node.doctor.test_gpu import CUDA, driver
 from tests.node.processes import REPOSITORY, daemons
 from tests.patience import PATIENCE_S
@@ -71,3 +71,48 @@ def test_daemons_on_a_gpu_and_a_cpu_reach_one_model_and_resume_it(tmp_path):
         assert [cpu.stop(), gpu.stop()] == [0, 0]
         resumed = launch("gpu", "--run", run_file)
         torch.testing.assert_close(exported(resumed, "resumed"), expected, rtol=0, atol=0)
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("mode", TABLES)
+def test_a_daemon_resumes_on_its_gpu_after_a_lasting_fault(tmp_path, mode):
+    def section(status, name=mode):
+        return status["services"].get(name, {})
+
+    def stored_step():
+        newest = {}
+        for each in node.json("checkpoints", "list")["checkpoints"]:
+            if not each["part"].startswith("expert"):
+                newest[each["part"]] = max(each["step"], newest.get(each["part"], 0))
+        return min(newest.values(), default=0)
+
+    run_file = write_run(tmp_path, mode, steps=100_000, layers=1)
+    flags = "--run", str(run_file), "--checkpoint-every-steps", "1"
+    with daemons() as started:
+        node = start(started, tmp_path / "node", "tests.devices.launcher", *flags)
+        until(node, lambda _: stored_step() >= 5)
+        (tmp_path / "node/fault").touch()
+        until(node, lambda status: section(status, "gpu").get("node_restarts"))
+        first = section(until(node, lambda status: section(status).get("step")))["step"]
+        status = until(node, lambda status: section(status)["step"] > first + 2)
+        assert first >= 5
+        assert (section(status)["device"], status["healthy"]) == ("card:0", True)
+        assert "restarting the node: card:0 cannot compute" in node.log.read_text()
+        assert node.stop() == 0
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(torch.accelerator.is_available(), reason="this machine has a GPU")
+@pytest.mark.parametrize("has_gpu", [False, True])
+def test_the_suite_for_real_gpus_runs_or_says_that_there_is_none(has_gpu):
+    code = "from tests.devices.simulated import state; state.capability = 8, 0; " * has_gpu
+    done = subprocess.run(
+        [sys.executable, "-c", f"{code}import tests.devices.__main__", "-m", "not slow"],
+        cwd=REPOSITORY,
+        capture_output=True,
+        text=True,
+        timeout=5 * PATIENCE_S,
+        check=False,
+    )
+    assert done.returncode == (not has_gpu), done.stdout + done.stderr
+    assert " passed" in done.stdout if has_gpu else "finds no GPU" in done.stderr

@@ -49,6 +49,6 @@ def command(
             click.echo(
                 f"{'ok     ' if finding.ok else 'PROBLEM'} {shown(finding.name)}: {shown(finding.detail)}"
             )
-            if not finding.ok and finding.hint:
+            if finding.hint and (not finding.ok or finding.name.startswith("gpu")):
                 click.echo(f"        {complete_hints(shown(finding.hint))}")
     return exit_codes.OK if healthy else exit_codes.FAILED

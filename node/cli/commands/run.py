@@ -61,6 +61,7 @@ _SETTINGS = {
         "threads": ("N", "Compute threads. [default: all cores but one]"),
         "nice": ("N", "CPU niceness, from 0 (equal share) to 19 (idle time only)."),
         "cpu_bfloat16": ("", "Train in bfloat16 on a CPU that has instructions for it."),
+        "float16": ("", "Train in float16 on a GPU such as a T4, V100 or RTX 20."),
         "compile": ("", "Use torch.compile after 15 minutes of training."),
         "memory_max_mb": ("MB", "Accept no new work while memory use exceeds this."),
     },

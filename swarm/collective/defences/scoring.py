@@ -6,10 +6,12 @@ A mean is tested as the plain average of the members' models, without outer rate
 from __future__ import annotations
 
 import math
+import operator
 import random
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import islice
 from typing import Final
 
 import torch
@@ -112,16 +114,20 @@ class Scorer:
         mean: Vector,
         pairs: Iterable[tuple[int, int]],
         batch_at: Callable[[Sequence[int]], Batch],
+        *,
+        at_once: int = 1,
     ) -> Iterator[bool]:
-        """Yield for each pair of positions whether a mean lowers the first one's loss more."""
-        before, after = self._outer.parameters, self._stepped(0, mean)
+        """Yield for each pair of positions whether a mean lowers the first one's loss more.
 
-        def gain(position: int) -> float:
-            batch = batch_at([position])
-            return self._loss(before, batch) - self._loss(after, batch)
-
-        for claimed, unassigned in pairs:
-            yield gain(claimed) > gain(unassigned)
+        Args:
+          at_once: the pairs that are scored before the parameters are exchanged.
+        """
+        vectors = self._outer.parameters, self._stepped(0, mean)
+        remaining = iter(pairs)
+        while samples := [batch_at([at]) for pair in islice(remaining, at_once) for at in pair]:
+            before, after = (self._evaluator.sample_scores(each, samples) for each in vectors)
+            gains = [_comparable(b) - _comparable(a) for b, a in zip(before, after, strict=True)]
+            yield from map(operator.gt, gains[::2], gains[1::2])
 
     def is_worse(self, fragment: int, parameters: Tensor, margin: Margin) -> bool:
         """Tell whether other parameters of a fragment have a clearly higher loss than ours."""
@@ -171,5 +177,8 @@ class Scorer:
         return self._evaluator.batches(self._next_batch)
 
     def _loss(self, parameters: Tensor, batch: Batch) -> float:
-        loss = self._evaluator.score(parameters, batch)
-        return loss if math.isfinite(loss) else math.inf
+        return _comparable(self._evaluator.score(parameters, batch))
+
+
+def _comparable(loss: float) -> float:
+    return loss if math.isfinite(loss) else math.inf

@@ -188,7 +188,9 @@ class Screening(Defence):
         learner = self._replica.learner
         if not (self._scorer and isinstance(learner, Learner)):
             return ()
-        outcomes = self._scorer.wins(mean, check.pairs, learner.task.batch_at)
+        # On a GPU, copying the parameters costs more than ending the test early saves.
+        at_once = 1 if learner.flat.is_cpu else len(check.pairs)
+        outcomes = self._scorer.wins(mean, check.pairs, learner.task.batch_at, at_once=at_once)
         return await self._resources.compute.run_own(check.until_decided, outcomes)
 
     async def let_finish(self, fragment: int, votes_s: float) -> None:

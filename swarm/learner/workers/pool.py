@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
+from murmura.protocols.shown import duration
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.hosting.progress import checking
 from murmura.swarm.learner.batch import Batch
 from murmura.swarm.learner.passes import Passes
+from murmura.swarm.learner.workers import group
 from murmura.swarm.learner.workers.messages import Setup, batch_to_plain
 from murmura.swarm.learner.workers.shares import Shares
 from murmura.swarm.learner.workers.team import Team, WorkerError
@@ -23,6 +27,15 @@ FAILURES_MAX: Final = 3
 """A device is given up after this many failures."""
 _FORGIVEN_BATCHES: Final = 1000
 """Failures are forgotten after this many batches without one."""
+RETRY_S = 1800.0
+"""A device that was given up during training is tried again after this long."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Dropped:
+    devices: list[str]
+    warning: str
+    until_s: float
 
 
 class Workers:
@@ -42,8 +55,14 @@ class Workers:
         """Since the last failure."""
         self.active: tuple[str, ...] = ()
         self.restarts = 0
-        self.warnings: tuple[str, ...] = ()
+        self._uses_nccl = False
+        self._nccl_problem = ""
+        self._dropped: tuple[_Dropped, ...] = ()
         self._restart()
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        return tuple(filter(None, (self._nccl_problem, *(each.warning for each in self._dropped))))
 
     def wait_until_ready(self, own: Passes, *, required: bool) -> None:
         """Wait for the first workers. If they are `required`, a failure raises DeviceError."""
@@ -51,12 +70,16 @@ class Workers:
             try:
                 self._connect(own, waits=True)
             except WorkerError as error:
+                falls_back = self._falls_back(error)
                 self.close()
+                if falls_back:
+                    continue
                 if required:
                     raise DeviceError(str(error)) from None
-                self._give_up(error)
+                self._give_up(error, math.inf)
 
     def compute(self, own: Passes, batch: Batch, *, gradient: bool) -> float:
+        self._retry_dropped()
         try:
             if self._devices and (team := self._connect(own, waits=False)):
                 return self._together(team, own, batch, gradient)
@@ -90,7 +113,8 @@ class Workers:
         """Return the team if it is ready to compute."""
         team = self._team = self._team or Team(self._setup, self._devices)
         if not team.is_connected and (waits or team.has_answered()):
-            team.connect(own.hosted.device)
+            self._uses_nccl = group.has_nccl(own.hosted.device) and not self._nccl_problem
+            team.connect(own.hosted.device, nccl=self._uses_nccl)
             self.active = tuple(self._devices)
             self._shares = Shares(1 + len(self._devices))
             log.info("workers ready: devices=%s", ",".join(self.active))
@@ -115,26 +139,47 @@ class Workers:
         self._batches += 1
         return loss + sum(float(answer["loss"]) for answer in answers)
 
+    def _falls_back(self, error: WorkerError) -> bool:
+        """Switch to gloo if NCCL may have caused this. Its hangs and crashes look like a worker's."""
+        if not (self._uses_nccl and self._team and self._team.may_be_in_collective):
+            return False
+        self._nccl_problem = (
+            f"with NCCL, {error}; the GPUs now communicate through the host, which is slower."
+            " Restarting with NCCL_P2P_DISABLE=1, or with a larger /dev/shm, may help"
+        )
+        log.warning("%s", self._nccl_problem)
+        return True
+
     def _failed(self, error: WorkerError) -> None:
+        falls_back = self._falls_back(error)
         self.close()
         if self._batches >= _FORGIVEN_BATCHES:
             self._failures.clear()
-        self._failures[error.device] += 1
+        self._failures[error.device] += not falls_back
         self._batches = 0
         if self._failures[error.device] >= FAILURES_MAX:
-            self._give_up(error)
+            self._give_up(error, RETRY_S)
         else:
             log.warning("restarting the workers: %s", error)
         self.restarts += bool(self._devices)
         self._restart()
 
-    def _give_up(self, error: WorkerError) -> None:
+    def _give_up(self, error: WorkerError, for_s: float) -> None:
         lost = [error.device] if error.device else list(self._devices)
         for device in lost:
             self._devices.remove(device)
         del self._failures[error.device]
-        self.warnings += (f"{error}; not using {', '.join(lost)} until the node restarts",)
-        log.warning("%s", self.warnings[-1])
+        how_long = "until the node restarts" if math.isinf(for_s) else f"for {duration(for_s)}"
+        warning = f"{error}; not using {', '.join(lost)} {how_long}"
+        self._dropped += (_Dropped(lost, warning, time.monotonic() + for_s),)
+        log.warning("%s", warning)
+
+    def _retry_dropped(self) -> None:
+        """Another program may have taken a device's memory only for a while."""
+        for due in [each for each in self._dropped if each.until_s <= time.monotonic()]:
+            self.close()
+            self._dropped = tuple(each for each in self._dropped if each is not due)
+            self._devices += due.devices
 
     def _restart(self) -> None:
         if self._devices:

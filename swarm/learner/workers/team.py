@@ -80,6 +80,9 @@ class Team:
         self._folder = Path(tempfile.mkdtemp(prefix="murmura-"))
         self._processes: list[_Process] = []
         self._group: Group | None = None
+        self._is_connected = False
+        self.may_be_in_collective = False
+        """After an error: whether a rank may have been communicating, rather than computing."""
         self._thread: threading.Thread | None = None
         self._end = weakref.finalize(self, _end, self._processes, self._folder)
         start = {"setup": setup.to_plain(), "folder": str(self._folder), "ranks": len(devices) + 1}
@@ -90,13 +93,14 @@ class Team:
 
     @property
     def is_connected(self) -> bool:
-        return self._group is not None
+        return self._is_connected
 
     def has_answered(self) -> bool:
         """Tell whether all workers are ready, or have computed their shares."""
         for worker in self._processes:
             worker.read()
             if worker.answer is None and time.monotonic() > worker.progressed_s + STALLED_S:
+                self.may_be_in_collective = self._is_connected
                 raise WorkerError(worker.device, f"made no progress for {STALLED_S:g} s")
         return all(worker.answer is not None for worker in self._processes)
 
@@ -108,15 +112,17 @@ class Team:
             check_interrupt()
         return [worker.answer for worker in self._processes if worker.answer is not None]
 
-    def connect(self, device: torch.device) -> None:
+    def connect(self, device: torch.device, *, nccl: bool = True) -> None:
         """Form the group, once the workers are ready."""
 
         def connect() -> None:
-            self._send_all("connect")
-            self._group = Group(self._folder, 0, len(self._processes) + 1, device)
+            self._send_all("connect", nccl=nccl)
+            self._group = Group(self._folder, 0, len(self._processes) + 1, device, nccl=nccl)
+            self._group.connect()
 
         self.answers()
         self._watched(connect)
+        self._is_connected = True
 
     def assign(self, parameters: Tensor, jobs: Sequence[Message]) -> None:
         """Send each worker its job, and the parameters (n,) to compute with."""
@@ -150,9 +156,9 @@ class Team:
             if self._thread is not None:
                 self._thread.join(_EXIT_S)
 
-    def _send_all(self, kind: str) -> None:
+    def _send_all(self, kind: str, **fields: object) -> None:
         for worker in self._processes:
-            worker.channel.send(kind)
+            worker.channel.send(kind, **fields)
 
     def _watched(self, collective: Callable[[], None]) -> None:
         """Run a collective on another thread, because none can be interrupted when a rank fails."""
@@ -163,13 +169,16 @@ class Team:
             results.append(outcome.capture(collective))
             is_done.set()
 
+        for worker in self._processes:
+            worker.read()
+        self.may_be_in_collective = True
         self._thread = threading.Thread(target=run, name="group", daemon=True)
         self._thread.start()
-        deadline_s = time.monotonic() + STALLED_S
+        started_s = time.monotonic()
         while not is_done.wait(_POLL_S):
             for worker in self._processes:
                 worker.read()
-            if time.monotonic() > deadline_s:
+            if time.monotonic() > started_s + STALLED_S:
                 silent = min(self._processes, key=lambda worker: worker.progressed_s)
                 raise WorkerError(silent.device, f"did not respond for {STALLED_S:g} s")
             advance()
@@ -180,6 +189,7 @@ class Team:
                 worker.read()
             reason = str(result.error).strip().partition("\n")[0]
             raise WorkerError(None, f"the devices cannot communicate: {reason}")
+        self.may_be_in_collective = False
 
 
 def _spawn(device: str) -> _Process:

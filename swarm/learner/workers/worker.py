@@ -37,7 +37,10 @@ class Worker:
         match message["kind"]:
             case "connect":
                 folder = Path(start["folder"])
-                self._group = Group(folder, start["rank"], start["ranks"], hosted.device)
+                self._group = Group(
+                    folder, start["rank"], start["ranks"], hosted.device, nccl=message["nccl"]
+                )
+                self._group.connect()
             case "compute":
                 self._group.broadcast(hosted.flat)
                 self._compute(message)

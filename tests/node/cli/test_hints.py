@@ -108,7 +108,7 @@ def message_faults(text: str, shown_by: list[str]) -> list[str]:
     # Hash labels also start with "murmura", so an unquoted command line needs a flag to count.
     pattern = re.compile(rf"(?:^(?=.* --)|{PREFIX}){LINE}")
     faults = [fault for line in pattern.findall(text) for fault in line_faults(line)]
-    bare = re.sub(r"`(pip|git|hf) [^`]*`", "", pattern.sub("", text))
+    bare = re.sub(r"`(pip|X -m pip|git|hf|docker) [^`]*`", "", pattern.sub("", text))
     return faults + [fault for name in shown_by for fault in unknown_flags(bare, name)]
 
 

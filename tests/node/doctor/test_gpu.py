@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import json
+from dataclasses import asdict
 from pathlib import Path
 
 import pytest
 
 from murmura.node.doctor.finding import Finding
-from murmura.node.doctor.gpu import device_choice, find_gpus, verify_gpus
+from murmura.node.doctor.gpu import HINT, NOT_FOUND, device_choice, find_gpus, verify_gpus
+from tests.node.host.machines import machine_with
 
 CUDA = "__version__ = '2.13.0'\ncuda: Optional[str] = '13.0'\nhip: Optional[str] = None\n"
 ROCM = "__version__ = '2.13.0'\ncuda: Optional[str] = None\nhip: Optional[str] = '6.4'\n"
 CPU = "__version__ = '2.13.0+cpu'\ncuda: Optional[str] = None\nhip: Optional[str] = None\n"
+
+
+@pytest.fixture(autouse=True)
+def _no_gpu(tmp_path, monkeypatch):
+    machine_with(tmp_path, monkeypatch)
 
 
 def driver(folder: Path, *models: str) -> Path:
@@ -67,6 +75,7 @@ def test_a_check_that_crashes_or_hangs_is_reported(
     ("setting", "ok", "detail"),
     [
         ("auto", True, "cuda:0; `murmura run --device all` would also use cuda:2"),
+        ("cuda:1", False, "missing or not working: cuda:1"),
         ("cpu,cpu", True, "cpu, cpu"),
         ("all", True, "cuda:0, cuda:2"),
         ("cuda,cuda:2", True, "cuda:0, cuda:2"),
@@ -77,3 +86,23 @@ def test_the_chosen_devices_are_compared_with_those_that_work(setting, ok, detai
     checked = [Finding("gpu check", index != 1, "") for index in range(3)]
     (finding,) = device_choice(setting, checked)
     assert (finding.ok, finding.detail) == (ok, detail)
+
+
+@pytest.mark.parametrize(
+    ("file", "listed", "version", "ok", "hint"),
+    [
+        ("dev/dxg", "GTX 1080, 6.1, 560.94", CUDA, False, "whl/cu126"),
+        ("dev/dxg", "", CUDA, True, "if AMD's ROCm supports it"),
+        ("dev/kfd", "", CUDA, True, "whl/rocm"),
+        ("dev/kfd", "", ROCM, False, HINT),
+    ],
+)
+def test_wsl_and_rocm_are_checked(tmp_path, monkeypatch, file, listed, version, ok, hint):
+    machine_with(tmp_path, monkeypatch, file, listed=listed)
+    assert "if it passes the check" in find_gpus(torch_version=version).detail
+    assert "pip install" in find_gpus(torch_version=CPU).hint
+    answer = json.dumps([asdict(Finding("gpu check", False, NOT_FOUND, HINT))])
+    (finding,) = verify_gpus(torch_version=version, command=["echo", answer])
+    assert finding.ok == ok
+    assert hint in finding.hint
+    assert device_choice("all", [finding])[0].detail == "cpu"

@@ -25,6 +25,7 @@ def selected(monkeypatch, gpus):
     monkeypatch.setattr(torch.cuda, "device_count", lambda: gpus)
     monkeypatch.setattr(torch.cuda, "set_device", calls.append)
     monkeypatch.setattr(device, "_trial", in_bfloat16)
+    monkeypatch.setattr(device, "choice", device.Choice())
     return calls
 
 

@@ -1,8 +1,10 @@
 """A learner with real worker processes, compared with one that computes alone."""
 
+import itertools
 import os
 import signal
 import sys
+import threading
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -16,7 +18,7 @@ from murmura.node.run.file import read_run_file
 from murmura.swarm.hosting.errors import DeviceError, StepInterruptedError
 from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.learner.task import open_task
-from murmura.swarm.learner.workers import pool, team
+from murmura.swarm.learner.workers import group, pool, team
 from murmura.swarm.learner.workers.opening import open_learner
 from murmura.swarm.learner.workers.shares import Shares
 from tests.node.processes import REPOSITORY
@@ -240,8 +242,9 @@ def test_a_worker_that_exits_at_once_is_reported(learner_on, monkeypatch):
 def test_a_worker_on_a_small_gpu_computes_its_share_in_parts(learner_on, monkeypatch, capfd):
     code = (
         "import runpy, torch, tests.devices.card, murmura.swarm.learner.task as task\n"
+        "tests.devices.card.state.count = 2\n"
         "def loss(module, batch, whole=task.classification_loss):\n"
-        "    assert batch.x.device.type == 'card'\n"
+        "    assert str(batch.x.device) == 'card:1'\n"
         "    if len(batch.x) > 2: raise torch.OutOfMemoryError\n"
         "    return whole(module, batch)\n"
         "task.classification_loss = loss\n"
@@ -251,11 +254,58 @@ def test_a_worker_on_a_small_gpu_computes_its_share_in_parts(learner_on, monkeyp
     monkeypatch.chdir(REPOSITORY)
     monkeypatch.setattr(team, "COMMAND", (sys.executable, "-c", code))
     monkeypatch.setattr(
-        "murmura.swarm.learner.workers.opening.find_devices", lambda _: ["cpu", "cuda"]
+        "murmura.swarm.learner.workers.opening.find_devices", lambda _: ["cpu", "cuda:1"]
     )
     monkeypatch.setattr("murmura.swarm.learner.workers.opening.describe_device", str)
     learner = learner_on("all")
     for _ in range(2):
         step_alike(learner, reference)
-    assert (learner.workers.active, learner.workers.restarts) == (("cuda",), 0)
+    assert (learner.workers.active, learner.workers.restarts) == (("cuda:1",), 0)
     assert "out of memory" in capfd.readouterr().err
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(("hangs", "at_call"), [(True, 0), (False, 0), (True, 2)])
+def test_gloo_replaces_nccl_that_hangs_or_fails(learner_on, monkeypatch, hangs, at_call):
+    aborted, calls, stalled_s = threading.Event(), itertools.count(), team.STALLED_S
+
+    class Nccl:
+        def __init__(self, *arguments):
+            self._gloo = torch.distributed.ProcessGroupGloo(*arguments)
+            self.reduce = self._gloo.reduce
+
+        def broadcast(self, *arguments):
+            if next(calls) < at_call:
+                return self._gloo.broadcast(*arguments)
+            if hangs:
+                monkeypatch.setattr(team, "STALLED_S", 0.0)
+                aborted.wait(PATIENCE_S)
+            raise RuntimeError("NCCL error: unhandled system error")
+
+        def abort(self):
+            monkeypatch.setattr(team, "STALLED_S", stalled_s)
+            aborted.set()
+
+    monkeypatch.setattr(group, "has_nccl", lambda device: True)
+    monkeypatch.setattr(torch.distributed, "ProcessGroupNCCL", Nccl, raising=False)
+    monkeypatch.setattr(pool, "FAILURES_MAX", 1)
+    learner, reference = learner_on("cpu,cpu"), learner_on("cpu")
+    for _ in range(3):
+        step_alike(learner, reference)
+        wait_for_workers(learner)
+    assert aborted.is_set()
+    (warning,) = learner.warnings
+    assert "NCCL_P2P_DISABLE" in warning
+
+
+@pytest.mark.process
+def test_a_dropped_device_is_tried_again(learner_on, monkeypatch):
+    monkeypatch.setattr(pool, "FAILURES_MAX", 1)
+    monkeypatch.setattr(pool, "RETRY_S", 0.0)
+    learner, reference = learner_on("cpu,cpu"), learner_on("cpu")
+    os.kill(*pids_of(learner), signal.SIGKILL)
+    step_alike(learner, reference)
+    assert "not using cpu" in learner.warnings[0]
+    wait_for_workers(learner)
+    step_alike(learner, reference)
+    assert learner.warnings == ()
