@@ -72,6 +72,8 @@ class Checkpoints:
         self._own_cadences = defaultdict[str, OwnCadence](lambda: OwnCadence(**every))
         self._send, self._offered = trio.open_memory_channel[tuple[Part, int, Copied, PartFacts]](0)
         self._skipped = 0
+        self._passed_over: set[str] = set()
+        """Parts that found the writer busy. Those based on them must not keep it busy every time."""
         self._begun = False
         self.unwritten: dict[str, int] = {}
         """The parts that the disk has refused, each with its version when it was last seen."""
@@ -171,9 +173,11 @@ class Checkpoints:
         cadence.size_bytes = part.cadence_bytes or self._size_bytes
         if not self.enabled or not cadence.is_due(trio.current_time(), part.version):
             return
-        if self._spares_disk and not all(map(self._files.has, part.base())):
+        yields = self._spares_disk or any(base.name in self._passed_over for base in part.base())
+        if yields and not all(map(self._files.has, part.base())):
             return  # it stays due, and follows the next checkpoint of its base
         if not self._offered.statistics().tasks_waiting_receive:
+            self._passed_over.add(part.name)
             self._skipped += 1
             log.debug(
                 "checkpoint skipped, the previous one is still being written: part=%s", part.name
@@ -341,6 +345,7 @@ class Checkpoints:
         """Raises OSError."""
         await self._files.write(part, version, copied, facts)
         self.unwritten.pop(part.name, None)
+        self._passed_over.discard(part.name)
         self._problems.note_written(part.name)
         await self._files.prune(part.needs)
 

@@ -80,7 +80,7 @@ def test_a_daemon_resumes_on_its_gpu_after_a_lasting_fault(tmp_path, mode):
         return status["services"].get(name, {})
 
     def stored_step():
-        newest = {}
+        newest = {"outer": 0} if mode == "collective" else {}
         for each in node.json("checkpoints", "list")["checkpoints"]:
             if not each["part"].startswith("expert"):
                 newest[each["part"]] = max(each["step"], newest.get(each["part"], 0))
