@@ -126,7 +126,7 @@ class CausalLm(StageModule):
         counted = x != PADDING if self.cut.is_first else torch.ones(x.shape[:2], dtype=torch.bool)
         return self.balance.losses(output.router_logits, send(counted, device_of(self)))
 
-    def _inputs(self, x: Tensor) -> dict[str, Tensor]:
+    def _inputs(self, x: Tensor) -> dict[str, Any]:
         return {"input_ids": _tokens(x)} if self.cut.is_first else {"inputs_embeds": x}
 
 

@@ -113,7 +113,11 @@ def _forward(module: Any, x: Tensor, predicts: Tensor, objective: Objective) -> 
         mask = send((x != PADDING).long(), device)
         return token_losses(module, predicts, *objective, input_ids=tokens, attention_mask=mask)
     pack = Pack(tokens, predicts, device)
-    inputs = {"input_ids": pack.tokens, "position_ids": pack.positions, "pack": pack}
+    inputs: dict[str, Any] = {
+        "input_ids": pack.tokens,
+        "position_ids": pack.positions,
+        "pack": pack,
+    }
     with packed_attention(config):
         return token_losses(module, pack.predicts, *objective, **inputs)
 

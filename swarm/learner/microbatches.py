@@ -46,7 +46,7 @@ class Microbatches:
         self._tokens_max: int | None = None
         self._last_samples = 1
         self._shortage = Shortage()
-        self.activation_budget: int | None = None
+        self.activation_budget = spare_bytes
         self._plan()
         if (budget := self.activation_budget) is not None and self._model:
             log.info(
