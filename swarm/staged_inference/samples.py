@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import trio
 from torch import Tensor
 
-from murmura.protocols.answers import Answers, with_general
+from murmura.protocols.answers import Answers, GeneralScore, with_general
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
@@ -37,6 +38,10 @@ _SHARE: Final = 0.05
 """Fraction of the run's time for the samples of all members."""
 _GENERAL_ROWS: Final = 3
 _RETRIES_S: Final = (2.0, 10.0, 60.0)
+_SCORE_RETRIES_S: Final = (2.0, 10.0)
+"""Fewer, because the run finishes only after them."""
+
+Result = TypeVar("Result")
 
 
 class Samples:
@@ -97,38 +102,49 @@ async def score_answers(
     run: RunSpec, text: RunText, client: GenerationClient, training_s: float
 ) -> Answers | None:
     """Score the final model of a run on conversations. Raises GenerationError."""
-    deadline_s = deadline_after(training_s)
     chat = run.data.chat
+    assert chat is not None
+    session = partial(_ThreadSession, client, pinned=True)
+    model = await trio.to_thread.run_sync(model_kind(run.model).language_model, session, chat)
+    assert isinstance(model.codec, TokenCodec)
+    tokenizer = model.codec.tokenizer
 
-    def score() -> Answers | None:
-        assert chat is not None
-        session = partial(_ThreadSession, client, pinned=True)
-        model = model_kind(run.model).language_model(session, chat)
-        assert isinstance(model.codec, TokenCodec)
-        answers = sampled_answers(
+    def score_rows() -> Answers | None:
+        return sampled_answers(
             as_corpus(text),
-            model.codec.tokenizer,
+            tokenizer,
             chat,
             partial(ask_in_turn, model),
             step=run.training.steps,
-            deadline_s=deadline_s,
+            deadline_s=deadline_after(training_s),
         )
-        if not (seconds := general.seconds_for(run, training_s)):
-            return answers
-        untuned = replace(model, open_session=partial(session, untuned=True))
-        try:
-            found = general.sampled_general(
-                general.general_questions(model.codec.tokenizer, chat, model.context),
-                before=partial(ask_in_turn, untuned),
-                after=partial(ask_in_turn, model),
-                rows=_GENERAL_ROWS,
-                seconds=seconds,
-            )
-        except GenerationError as error:
-            log.warning("general knowledge is not scored: %s", error)
-            return answers
-        return with_general(answers, found, run.training.steps)
 
+    def score_general() -> GeneralScore | None:
+        if not (seconds := general.seconds_for(run, training_s)):
+            return None
+        untuned = replace(model, open_session=partial(session, untuned=True))
+        return general.sampled_general(
+            general.general_questions(tokenizer, chat, model.context),
+            before=partial(ask_in_turn, untuned),
+            after=partial(ask_in_turn, model),
+            rows=_GENERAL_ROWS,
+            seconds=seconds,
+        )
+
+    answers = await retried(score_rows)
+    try:
+        return with_general(answers, await retried(score_general), run.training.steps)
+    except GenerationError as error:
+        log.warning("general knowledge is not scored: %s", error)
+        return answers
+
+
+async def retried(score: Callable[[], Result]) -> Result:
+    """Score in a thread. A stage that is busy or changes hands must not cost a run its score."""
+    for pause_s in _SCORE_RETRIES_S:
+        with suppress(GenerationError):
+            return await trio.to_thread.run_sync(score)
+        await trio.sleep(pause_s)
     return await trio.to_thread.run_sync(score)
 
 
