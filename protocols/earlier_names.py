@@ -208,6 +208,7 @@ MOVED: Final = {
     "swarm.pipeline.tally_host": "swarm.pipeline.stage.tally_host",
     "swarm.pipeline.trainer_shell": "swarm.pipeline.trainer.shell",
     "swarm.pipeline.vote_file": "swarm.pipeline.recovery.vote_file",
+    "swarm.data.shard_readers": "swarm.data.shards.readers",
     "swarm.routing": "swarm.expert_library",
     "swarm.schedule": "swarm.hosting.schedule",
     "swarm.state.export": "swarm.export.single_file",

@@ -16,17 +16,16 @@ import signal
 import struct
 import subprocess
 import sys
-from collections.abc import Generator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from pathlib import Path
 from types import TracebackType
-from typing import IO, Any, BinaryIO, Final
+from typing import IO, Any, BinaryIO, Final, TypeAlias
 from zipfile import BadZipFile
 
 from murmura.swarm.data.errors import ParserUnavailableError, UnreadableError
 from murmura.swarm.data.formats import opened
 from murmura.swarm.data.parsers import READERS
 from murmura.swarm.data.row_parsers import ROW_READERS
-from murmura.swarm.data.shard_readers import SHARD_READERS
 from murmura.swarm.system.memory_cap import cap_memory, single_threaded_environment
 from murmura.swarm.system.tether import tethered_group
 
@@ -52,11 +51,19 @@ _FORBIDDEN: Final = (
     "os.posix_spawn",
 )
 
+Reader: TypeAlias = Callable[[BinaryIO, str, str], Iterator[str]]
+"""Takes a file, its encoding and a column."""
+
 
 class Parser:
-    """The parent's side. A context manager, for one thread at a time."""
+    """The parent's side. A context manager, for one thread at a time.
 
-    def __init__(self) -> None:
+    Args:
+      module: is run in place of this one, and passes its own readers to `main`.
+    """
+
+    def __init__(self, module: str = "") -> None:
+        self._command = (*_COMMAND[:-1], module) if module else _COMMAND
         self._process: subprocess.Popen[bytes] | None = None
 
     def __enter__(self) -> Parser:
@@ -105,7 +112,7 @@ class Parser:
 
     def _start(self) -> subprocess.Popen[bytes]:
         self._process = subprocess.Popen(
-            _COMMAND,
+            self._command,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
@@ -147,7 +154,7 @@ def _read_frame(stream: IO[bytes]) -> tuple[bytes, bytes] | None:
     return (kind, content) if len(content) == size else None
 
 
-def main() -> None:
+def main(readers: Mapping[str, Reader] = READERS | ROW_READERS) -> None:
     """Serve requests until the input ends."""
     cap_memory(MEMORY_MAX)
     logging.disable()  # pypdf warns of every oddity
@@ -162,7 +169,7 @@ def main() -> None:
             sys.addaudithook(_refuse)
             armed = True
         try:
-            _answer(answers, Path(path), form, encoding, column)
+            _answer(answers, Path(path), readers[form], encoding, column)
         except Exception as error:  # noqa: BLE001 - the boundary: whatever a library does with a damaged file
             _write(answers, _UNAVAILABLE if _is_local(error) else _PROBLEM, _explain(error))
         answers.flush()
@@ -185,9 +192,9 @@ def _explain(error: Exception) -> str:
     return f"cannot be read: {type(error).__name__}: {error}"[:200]
 
 
-def _answer(answers: BinaryIO, path: Path, form: str, encoding: str, column: str) -> None:
+def _answer(answers: BinaryIO, path: Path, read: Reader, encoding: str, column: str) -> None:
     with opened(path) as file:
-        for text in (READERS | ROW_READERS | SHARD_READERS)[form](file, encoding, column):
+        for text in read(file, encoding, column):
             if text:
                 _write(answers, _TEXT, text)
     _write(answers, _END, "")

@@ -12,7 +12,7 @@ from typing import Final
 from murmura.protocols.run.shard_list import READER, format_of
 from murmura.swarm.data.errors import ContentError
 from murmura.swarm.data.parser_process import Parser
-from murmura.swarm.data.shard_readers import SEPARATOR
+from murmura.swarm.data.shards.readers import SEPARATOR
 from murmura.swarm.state.files import replacing, write_all
 
 _SEARCH_BYTES: Final = 64
@@ -43,7 +43,7 @@ def extract(
         form = "json-shard" if is_json else "table-shard"
     size = unusable = 0
     with (
-        Parser() as parser,
+        Parser("murmura.swarm.data.shards.readers") as parser,
         closing(parser.pieces(source, form, encoding=encoding, column=column)) as pieces,
         replacing(target) as file,
     ):

@@ -21,13 +21,13 @@ from murmura.protocols.run.files import NamedFile, list_of
 from murmura.protocols.run.shard_list import SHARD_LIST_BYTES_MAX, shards_untrusted
 from murmura.swarm.data.corpus.encoding import TokenEncoder
 from murmura.swarm.data.errors import DATA_SETTING, DataError
-from murmura.swarm.data.shard_readers import SEPARATOR
 from murmura.swarm.data.shards.cache import FOLDER, Cache
 from murmura.swarm.data.shards.directory import KnownHashes, hashed, root_of, shard_paths
 from murmura.swarm.data.shards.extraction import read_parts
 from murmura.swarm.data.shards.hub import HubDataset
 from murmura.swarm.data.shards.order import Block, Order
 from murmura.swarm.data.shards.packing import Tokens
+from murmura.swarm.data.shards.readers import SEPARATOR
 from murmura.swarm.data.shards.selection import Choice
 from murmura.swarm.data.shards.store import Sources, Store, UnreadableShardError
 from murmura.swarm.data.shards.text import ShardedText

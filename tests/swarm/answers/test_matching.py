@@ -232,4 +232,4 @@ def test_an_expression_beyond_the_bounds_has_no_value(text):
 
 def test_the_summary_counts_undecided_rows():
     text = answers_text(Answers(9, Score(12, 8, 40, undecided=3)))
-    assert text == "8 of 12 taught rows right, 3 undecided (a sample of 40)"
+    assert text == "8 of 12 taught rows right, 3 undecided (28 more not asked)"

@@ -36,7 +36,6 @@ LINUX_ONLY = re.compile(
 OF_LINUX_FEATURES = {
     "node/cli/as_node_user.py": "`node_user` refuses other systems",
     "node/host/mounts.py": "`node_user` refuses other systems",
-    "node/doctor/gpu.py": "NVIDIA's driver, which may be absent",
     "node/host/container.py": "cgroups, which may be absent",
     "node/p2pd/launch.py": "a released script, which no node uses",
     "node/lifecycle/notices.py": "a cloud's firmware, which may be absent",

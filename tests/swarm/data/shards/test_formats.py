@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from murmura.swarm.data.errors import UnreadableError
-from murmura.swarm.data.shard_readers import SHARD_READERS
+from murmura.swarm.data.shards.readers import SHARD_READERS
 from murmura.swarm.data.shards.selection import Choice, training_shards
 from tests.swarm.data.shards.corpora import pa
 

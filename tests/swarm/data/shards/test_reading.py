@@ -10,9 +10,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from murmura.swarm.data.errors import DataError, UnreadableError
-from murmura.swarm.data.shard_readers import read_jsonl_shard, read_parquet_shard
 from murmura.swarm.data.shards.extraction import read_parts
 from murmura.swarm.data.shards.packing import pack
+from murmura.swarm.data.shards.readers import read_jsonl_shard, read_parquet_shard
 from murmura.swarm.data.shards.selection import training_shards
 from tests.swarm.data.shards.corpora import write_shard
 

@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from murmura.node.errors import NodeError
-from murmura.swarm.data import shard_readers
 from murmura.swarm.data.errors import DataError, ParserUnavailableError, UnreadableError
+from murmura.swarm.data.shards import readers
 from murmura.swarm.data.shards.opening import Opening
 from murmura.swarm.data.shards.order import Block, Order, first_shards
 from murmura.swarm.data.shards.store import Sources
@@ -52,17 +52,17 @@ def test_a_failure_of_this_machine_is_no_verdict(monkeypatch, error):
 
     monkeypatch.setattr(pa.parquet, "ParquetFile", fail)
     with pytest.raises((MemoryError, OSError, UnreadableError)):
-        next(shard_readers.SHARD_READERS["parquet-shard"](io.BytesIO(), "", "text"))
+        next(readers.SHARD_READERS["parquet-shard"](io.BytesIO(), "", "text"))
 
 
 def test_the_verdict_on_a_json_array_names_the_expected_form():
     shard = io.BytesIO(b'[{"text": "one"}, {"text": "two"}]')
-    (verdict,) = shard_readers.SHARD_READERS["jsonl-shard"](shard, "", "text")
+    (verdict,) = readers.SHARD_READERS["jsonl-shard"](shard, "", "text")
     assert "one JSON object per line" in verdict
 
 
 def test_a_broken_installation_is_no_verdict():
-    pieces = shard_readers.SHARD_READERS["parquet-shard"](io.BytesIO(), "", "text")
+    pieces = readers.SHARD_READERS["parquet-shard"](io.BytesIO(), "", "text")
     with (
         pytest.raises(ParserUnavailableError, match="fails to load"),
         mock.patch("builtins.__import__", side_effect=ValueError("numpy.dtype size changed")),

@@ -9,16 +9,17 @@ from __future__ import annotations
 import io
 import re
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import Any, BinaryIO, Final, TypeAlias
+from typing import Any, BinaryIO, Final
 
 from murmura.protocols.run.data import ColumnsSpec
 from murmura.swarm.data.errors import ContentError, ParserUnavailableError, UnreadableError
 from murmura.swarm.data.examples.layout import Layouts
 from murmura.swarm.data.formats import LFS_POINTER, LFS_PROBLEM
+from murmura.swarm.data.parser_process import Reader, main
 from murmura.swarm.data.parsers import arrow_problem
-from murmura.swarm.data.shard_rows import (
+from murmura.swarm.data.shards.json_rows import (
     column_in,
     json_object,
     json_texts,
@@ -33,8 +34,6 @@ _BUFFER_BYTES: Final = 1 << 20
 _ZSTD: Final = b"\x28\xb5\x2f\xfd"
 _RESOURCES: Final = re.compile("alloc|memory|resource|thread", re.IGNORECASE)
 """Arrow's codecs report a lack of these with the same class of error as damage."""
-
-Reader: TypeAlias = Callable[[BinaryIO, str, str], Iterator[str]]
 
 
 def read_json_shard(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
@@ -168,3 +167,6 @@ SHARD_READERS: Final[dict[str, Reader]] = {
     "parquet-shard": partial(_with_verdict, read_parquet_shard),
     "jsonl-shard": partial(_with_verdict, read_jsonl_shard),
 }
+
+if __name__ == "__main__":
+    main(SHARD_READERS)
