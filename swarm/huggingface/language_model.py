@@ -98,7 +98,7 @@ class CachedSession:
             ) from error
         self._options[self._cache] = getattr(output, self._cache)
         logits: Tensor = output.logits[0, -len(tokens) :]
-        return logits.float()
+        return logits
 
     def close(self) -> None:
         self._options.pop(self._cache, None)

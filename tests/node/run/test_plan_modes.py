@@ -102,7 +102,8 @@ def test_a_gossip_team_finishes_sooner_and_a_slow_link_costs_quality(runs):
 )
 def test_new_warns_of_a_much_faster_mode_that_fits(runs, mode, upload, memory, advised):
     run = runs[mode]
-    found = SimpleNamespace(model=run.model, cores=64, data=SimpleNamespace(sequence_tokens=500))
+    data = SimpleNamespace(work_tokens=lambda staged: 500)
+    found = SimpleNamespace(model=run.model, cores=64, data=data)
     choices = Choices(model="model", upload=upload, memory=(memory * GB,))
     lines = list(faster_mode_warning(run, choices, found))
     assert len(lines) == bool(advised)

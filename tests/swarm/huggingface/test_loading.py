@@ -37,7 +37,7 @@ def folders(tmp_path_factory):
 
 def logits_of(model):
     session = model.language_model().open_session()
-    return torch.stack([session.feed(PROMPT), session.feed([7])]).cpu()
+    return torch.stack([session.feed(PROMPT), session.feed([7])]).float().cpu()
 
 
 def is_frozen(model):
