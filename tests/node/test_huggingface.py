@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 import torch
-import trio
 
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.run.file import read_run_file
@@ -57,10 +56,8 @@ def test_two_nodes_tune_a_model_together(tmp_path: Path, mode: str, rank: int) -
         await second.joining.run_known.wait()
         services = [await train(world, node) for node in (first, second)]
         for index, service in enumerate(services):
-            status = await until(service, lambda status: status["step"] == STEPS)
-            while mode == "collective" and not status["finished"]:
-                await trio.sleep(0.02)
-                status = service.status()
+            status = await until(service, lambda status: status["finished"])
+            assert status["step"] == STEPS
             assert status["held_out_loss"] is not None
             assert status["sample"]["text"]
             await service.export(tmp_path / f"tuned{index}", {"merged": True} if rank else {})
