@@ -11,7 +11,12 @@ from pathlib import Path
 from typing import Any
 
 from murmura.node.errors import NodeError
-from murmura.node.export.options import NEWEST_IS_BEST, best_model_advice, check_options
+from murmura.node.export.options import (
+    NEWEST_IS_BEST,
+    best_model_advice,
+    check_options,
+    final_model_advice,
+)
 from murmura.node.history.contributions import read_ledger
 from murmura.node.history.model_card import write_credits
 from murmura.node.host.paths import Paths
@@ -116,7 +121,7 @@ def export_runs(
         if diverged and any(run.best for run in runs):
             warnings += best_model_advice(spec, histories[0].best)
         elif step is None and facts["step"] >= spec.training.steps and runs[0].best:
-            warnings += histories[0].export_advice
+            warnings += final_model_advice(spec, histories[0])
     if not (best or diverged) and step is None and facts["step"] < spec.training.steps:
         warnings.append(
             f"this is step {facts['step']:,} of {spec.training.steps:,}, not the final model;"
