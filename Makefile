@@ -7,9 +7,10 @@ INSTALL := $(BIN)/pip install --quiet --disable-pip-version-check -c constraints
 EXTRAS ?= huggingface quantization documents
 ALL_EXTRAS = import tomllib; print(*(name for name in tomllib.load(open("pyproject.toml", "rb"))["project"]["optional-dependencies"] if name != "clients"), sep=",")
 # Tests in one file may share nodes, so each file stays with one worker.
+# Files start in the given order. Sorted by their number of tests, the slowest would start last.
 # One more worker than cores, because process tests spend much of their time waiting.
 JOBS ?= $(shell expr $$(nproc) + 1)
-PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --maxprocesses 8 --dist loadfile --durations 10
+PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --maxprocesses 8 --dist loadfile --no-loadscope-reorder --durations 10
 QUICK := smoke or not (process or slow)
 # Collecting every file would take each worker half a minute. The contract and the journeys are longest, so they start first.
 MARKED = $(shell grep -rlwE 'guard|journey' tests --include 'test_*.py' --exclude-dir contract --exclude-dir journeys --exclude-dir live | sort)
@@ -69,7 +70,7 @@ test: lint ## Lint, unit and trio tests, simulator regressions, one process test
 
 test-journeys: setup ## The contract of all modes, the main journeys, and the slower data-loss and security tests.
 	$(PYTEST) -m "(journey or guard) and not ($(QUICK)) and not soak" \
-	  --no-loadscope-reorder tests/contract tests/journeys $(MARKED)
+	  tests/contract tests/journeys $(MARKED)
 
 # Compiling every installed module would take longer than the test itself.
 test-install: setup ## Install the last commit with only its declared dependencies, and train.
@@ -88,7 +89,7 @@ test-deploy: JOBS = 3
 test-deploy: setup ## The units under systemd, the image, the manifests and the alerts. Needs root.
 	tests/deploy/live/prepare.sh $(DEPLOY_CACHE) $(BIN)/python
 	DEPLOY_CACHE=$(abspath $(DEPLOY_CACHE)) unshare --net --pid --mount-proc --kill-child \
-	  sh -c 'ip link set lo up && $(PYTEST) -o faulthandler_timeout=5400 --no-loadscope-reorder $(LIVE); exit $$?'
+	  sh -c 'ip link set lo up && $(PYTEST) -o faulthandler_timeout=5400 $(LIVE); exit $$?'
 
 test-all: lint ## All of the above, every process test, simulator seed and injected bug.
 	$(INSTALL) -e '.[clients]' || echo "without the extra 'clients'; its tests are skipped" >&2

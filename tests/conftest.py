@@ -34,14 +34,14 @@ def pytest_make_parametrize_id(val, argname):
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects
 def pytest_collection_modifyitems(items):
-    """Mark the inner cases of each `sampled` test as slow."""
+    """Mark all cases but the first of each `sampled` test as slow."""
     cases = defaultdict(list)
     for item in items:
         markers = {marker.name for marker in item.iter_markers()}
         if "sampled" in markers and not markers & {"slow", "soak"}:
             cases[item.function].append(item)
     for quick in cases.values():
-        for item in quick[1:-1]:
+        for item in quick[1:]:
             item.add_marker("slow")
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import re
 import subprocess
 import sys
 import tomllib
@@ -221,6 +222,8 @@ def test_nothing_that_can_run_foreign_code_is_imported() -> None:
 
 def test_no_module_calls_torch_load_or_eval() -> None:
     for path in _modules(*PACKAGES, "benchmarks"):
+        if not re.search(r"\b(load|eval|exec)\b", path.read_text("utf-8")):
+            continue  # spares parsing most files
         for node in ast.walk(_parsed(path)):
             if not isinstance(node, ast.Call):
                 continue

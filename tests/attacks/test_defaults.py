@@ -140,6 +140,8 @@ def test_a_peer_that_fails_once_works_again(honest):
 
 
 @pytest.mark.parametrize("peers", [2, 3])
+@pytest.mark.sampled
+@pytest.mark.guard
 def test_a_diverged_peer_discards_its_work_and_takes_the_sound_model(peers):
     async def script(swarm):
         nodes = await swarm.add(dict.fromkeys(range(peers), Machine()))

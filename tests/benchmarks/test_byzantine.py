@@ -58,6 +58,7 @@ def test_flipped_labels_are_of_the_same_samples() -> None:
     assert flipped(lambda index: batch, 10)(0).y.tolist() == [9, 2]
 
 
+@pytest.mark.slow
 def test_clipping_bears_what_ruins_a_mean() -> None:
     rounds = ATTACKED_FROM + LOOK_EVERY
     ruined, borne = (

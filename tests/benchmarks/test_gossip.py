@@ -97,6 +97,7 @@ def test_liars_sit_where_at_most_three_are_anybodys_neighbours() -> None:
         assert len(topology.neighbours(peers[i], peers) & wrong) <= 3
 
 
+@pytest.mark.slow
 def test_a_liar_spoils_plain_averaging_and_not_ours(digits: Split) -> None:
     liars = frozenset({2})
     reached = {}

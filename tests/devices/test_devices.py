@@ -17,7 +17,8 @@ from tests.node.processes import REPOSITORY, daemons
 from tests.patience import PATIENCE_S
 
 
-@pytest.mark.parametrize("marks", ["not slow", pytest.param("slow", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("marks", [pytest.param("not slow", marks=pytest.mark.guard), "slow"])
 def test_every_mode_on_a_simulated_gpu(marks):
     cases = sorted(Path(__file__).parent.glob("cases_*.py"))
     assert cases

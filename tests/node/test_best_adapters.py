@@ -13,6 +13,7 @@ from tests.swarm.huggingface.folders import make_folder
 pytestmark = pytest.mark.trio
 
 
+@pytest.mark.slow
 def test_the_best_adapters_are_merged_and_converted_live_and_offline(tmp_path):
     make_folder(tmp_path / "model")
     run = write_run(tmp_path, "gossip", rank=4)

@@ -123,6 +123,8 @@ def measured_loss(folder):
 
 
 @pytest.mark.parametrize("mode", TABLES)
+@pytest.mark.sampled
+@pytest.mark.guard
 def test_the_offline_export_equals_the_live_one_and_has_the_reported_loss(tmp_path, capsys, mode):
     status = finish(tmp_path, mode)
     for command in (["checkpoints", "export"], ["export"]):
@@ -134,6 +136,8 @@ def test_the_offline_export_equals_the_live_one_and_has_the_reported_loss(tmp_pa
 
 
 @pytest.mark.parametrize("mode", ["collective", "gossip"])
+@pytest.mark.sampled
+@pytest.mark.guard
 def test_a_node_that_reports_finished_has_saved_the_final_model(tmp_path, mode):
     status = finish(tmp_path, mode, nodes=2, graceful=False)
     assert export(tmp_path, "--also", str(tmp_path / "two")) == 0
@@ -144,6 +148,7 @@ def test_a_node_that_reports_finished_has_saved_the_final_model(tmp_path, mode):
 
 
 @pytest.mark.parametrize(("mode", "part"), [("pipeline", "stage/1"), ("moe", "expert/ffn")])
+@pytest.mark.sampled
 def test_parts_on_other_machines_are_named_and_can_be_supplied(tmp_path, capsys, mode, part):
     finish(tmp_path, mode, nodes=2)
     assert export(tmp_path) == 1
@@ -211,6 +216,8 @@ def test_a_run_that_resumes_after_a_year_keeps_the_state_that_it_depends_on(tmp_
     play(tmp_path, script)
 
 
+@pytest.mark.slow
+@pytest.mark.guard
 def test_a_final_model_adopted_after_a_partition_replaces_the_stored_one(tmp_path):
     write_run(tmp_path, "collective")
 

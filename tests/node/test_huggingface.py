@@ -106,6 +106,7 @@ def test_a_pipeline_of_two_stages_trains_what_one_process_would(tmp_path: Path, 
 
 
 @pytest.mark.parametrize("mode", ["collective", "gossip", "pipeline"])
+@pytest.mark.sampled
 def test_a_dataset_too_small_for_validation_trains_to_the_end(tmp_path: Path, mode: str) -> None:
     model, data = make_folder(tmp_path / "model"), write_rows(tmp_path / "faq.jsonl", faq(2))
     text = run_file_for(str(data), model=str(model), stages=int(mode == "pipeline"), passes=2.0)

@@ -53,6 +53,7 @@ def test_a_late_member_gets_the_final_model(tmp_path, mode, lack):
 
 
 @pytest.mark.parametrize("own", [False, True])
+@pytest.mark.slow
 def test_it_works_for_the_runs_that_new_writes(tmp_path, own):
     text = test_own_data.write_text(tmp_path, "one", 100)
     if own:
@@ -63,6 +64,8 @@ def test_it_works_for_the_runs_that_new_writes(tmp_path, own):
 
 
 @pytest.mark.parametrize("mode", ["collective", "gossip"])
+@pytest.mark.sampled
+@pytest.mark.guard
 def test_a_false_report_of_the_end_does_not_make_it_a_trainer(tmp_path, monkeypatch, mode):
     text = test_own_data.write_text(tmp_path, "one", 100)
     test_own_data.write_run(tmp_path, text, mode=mode, members=2)

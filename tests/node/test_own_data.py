@@ -107,6 +107,8 @@ def traces(tokens, *hashes):
 
 
 @pytest.mark.parametrize("mode", ["collective", "gossip"])
+@pytest.mark.sampled
+@pytest.mark.guard
 def test_members_train_together_and_send_nothing_of_their_text(tmp_path, sent, monkeypatch, mode):
     credited = Counter()
     monkeypatch.setattr(Ledger, "accept", lambda _, step, samples: credited.update(samples))

@@ -10,7 +10,7 @@ from tests.sim.engine.subject import MODES, subject_of
 SEEDS = {"pipeline": 110, "moe": 20}
 """The pipeline's are the oldest and find the rarest things; those of moe take longest."""
 SEEDS_OF_OTHERS = 60
-QUICK_SEEDS = 3
+QUICK_SEEDS = 1
 """Seeds per mode in `make test`."""
 
 pytestmark = pytest.mark.sim

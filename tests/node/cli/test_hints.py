@@ -202,6 +202,7 @@ def test_a_wrong_command_in_documentation_is_caught() -> None:
         ("old.txt", "café\n".encode("cp1252"), "cp1252"),
     ],
 )
+@pytest.mark.sampled
 def test_following_a_column_or_encoding_hint_gives_a_working_run_file(
     command: str,
     file: str,

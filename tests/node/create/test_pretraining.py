@@ -55,6 +55,7 @@ def test_a_model_has_the_stated_size_and_a_usual_shape(size, stages):
 
 @pytest.mark.parametrize("tokens", [32_000, 49_152, 151_665, 262_144])
 @pytest.mark.parametrize("stages", [0, 3])
+@pytest.mark.sampled
 def test_a_model_that_is_mostly_embedding_is_not_deep_and_narrow(tokens, stages):
     for per_token in range(34, 600, 7):
         size = per_token * tokens * (2 if stages else 1)

@@ -264,6 +264,8 @@ def test_a_peer_that_names_nonsense_as_its_address_is_unreachable_and_no_more(fo
 
 
 @pytest.mark.parametrize(("relays", "members"), [(False, True), (True, False)])
+@pytest.mark.sampled
+@pytest.mark.guard
 def test_whoever_is_refused_finds_no_other_relay_there(
     folder: Path, relays: bool, members: bool
 ) -> None:

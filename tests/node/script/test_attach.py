@@ -91,6 +91,7 @@ def test_a_bfloat16_and_a_float32_model_train_together(tmp_path: Path) -> None:
         assert torch.equal(mine.bfloat16(), theirs)
 
 
+@pytest.mark.slow
 def test_gossip_averages_attached_models_too(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -182,6 +182,7 @@ def trained(loop: Loop, *, statistics: bool = False) -> Trained:
         (adapted_bfloat16, adapted),
     ],
 )
+@pytest.mark.sampled
 def test_every_kind_of_model_trains_with_a_plain_friend(
     kind: Callable[[int], Loop], friend: Callable[[int], Loop], tmp_path: Path
 ) -> None:

@@ -172,6 +172,8 @@ def test_capacity_bounds_what_a_node_hosts() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
+@pytest.mark.sampled
+@pytest.mark.guard
 def test_no_expert_is_lost_whoever_comes_and_goes(seed: int) -> None:
     """Kills, pauses, drains and joins at random; calm in between, so that a snapshot of each expert exists."""
     w = world(seed=seed, keepers=2)

@@ -49,8 +49,8 @@ def trained(world):
     return sorted(position for node in world.nodes.values() for position in node.positions)
 
 
-@pytest.mark.parametrize("steps", [1, 2, 7, STEPS])
-@pytest.mark.parametrize("peers", [1, 2, 4, 8])
+@pytest.mark.parametrize("steps", [STEPS, 1, 2, 7])
+@pytest.mark.parametrize("peers", [4, 1, 2, 8])
 @pytest.mark.sampled
 def test_peers_train_every_sample_once_in_their_share_of_the_time(peers, steps):
     world = started(peers, steps)

@@ -42,6 +42,7 @@ def rounds_until(world, wanted):
 
 @pytest.mark.parametrize("peers", [1, 3])
 @pytest.mark.parametrize("ratio", [50, 500])
+@pytest.mark.sampled
 def test_a_fast_peer_gets_its_full_share_within_a_few_rounds(peers, ratio):
     world = started(peers)
     world.add(FAST, step_s=8 / ratio)

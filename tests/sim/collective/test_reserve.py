@@ -47,6 +47,7 @@ def restart(world, number):
 
 
 @pytest.mark.parametrize("peers_to_start", [1, PEERS])
+@pytest.mark.sampled
 def test_one_full_group_trains_and_the_reserve_fetches_only_the_final_model(peers_to_start):
     world = crowded(peers_to_start=peers_to_start)
     assert finish(world) < 1.15 * STEPS / SEATS
@@ -67,6 +68,7 @@ def test_vacant_seats_are_filled_until_no_first_member_is_left():
 
 
 @pytest.mark.parametrize("dead_in_reserve", [0, 2])
+@pytest.mark.slow
 def test_a_seat_is_filled_while_the_directory_still_names_dead_peers(dead_in_reserve):
     world = crowded()
     world.run(60)
@@ -94,6 +96,8 @@ def test_the_reserve_waits_for_a_member_instead_of_starting_again():
     finish(world)
 
 
+@pytest.mark.slow
+@pytest.mark.guard
 def test_a_member_that_returns_after_all_seats_changed_hands_does_not_fork_the_run():
     world = crowded()
     world.run(60)

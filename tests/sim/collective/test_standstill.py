@@ -50,6 +50,7 @@ def test_samples_that_arrive_in_time_change_nothing():
 
 @pytest.mark.parametrize("peers", [2, 4])
 @pytest.mark.parametrize("unlucky", [0, 1])
+@pytest.mark.sampled
 def test_a_member_that_lacks_one_shard_trains_again_after_it(peers, unlucky):
     world, nodes = streamed(peers)
     nodes[unlucky].lacks = range(2000, 3000)
@@ -77,6 +78,7 @@ def test_a_member_that_waits_for_data_leaves_at_once():
 
 @pytest.mark.parametrize("peers", [1, 3])
 @pytest.mark.parametrize("first", [3000, SAMPLES - 20])
+@pytest.mark.sampled
 def test_a_run_that_nobody_has_data_for_waits_and_then_continues(peers, first):
     world, nodes = streamed(peers)
     until(world, lambda: sum(len(node.positions) for node in nodes) >= first - 24)
@@ -137,6 +139,7 @@ def test_the_reserve_knows_whether_the_run_stands_still():
 
 
 @pytest.mark.parametrize("seed", [0, 4, 68])
+@pytest.mark.sampled
 def test_shards_that_come_and_go_end_in_one_model(seed):
     rng = random.Random(seed)
     world, nodes = streamed(rng.randint(2, 5), seed=seed, group_max=rng.choice((2, 64)))

@@ -191,6 +191,7 @@ def test_a_member_that_sends_different_bytes_to_each_peer_cannot_split_the_run()
     run_with_a_forger(forge)
 
 
+@pytest.mark.slow
 def test_joining_peers_replay_the_whole_run_and_download_no_parameters():
     async def script(swarm):
         (founder,) = await swarm.add({0: Machine()})

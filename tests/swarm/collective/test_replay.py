@@ -54,6 +54,7 @@ def test_a_peer_joins_although_its_download_takes_longer_than_a_round(
 
 @pytest.mark.trio
 @pytest.mark.parametrize("method", ["diloco", "lion"])
+@pytest.mark.sampled
 def test_a_new_peer_does_not_replay_rounds_on_its_own_initial_parameters(method):
     run = replace(EARLIER, table=replace(EARLIER.table, method=method, peers_to_start=2))
 

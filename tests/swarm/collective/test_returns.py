@@ -320,6 +320,7 @@ def test_a_member_whose_bits_differ_repairs_them(files, kind, step):
 
 
 @pytest.mark.parametrize("after_s", [0.0, 3.0, 6.0])
+@pytest.mark.sampled
 def test_members_with_their_own_data_do_not_wait_out_a_joiner(files, after_s):
     """A round takes 8 s, and waits 20 s for a member that does not come."""
 

@@ -19,6 +19,7 @@ TOKENS = torch.arange(3, 23)[None]
 
 @pytest.mark.parametrize("bits", [4, 8])
 @torch.no_grad()
+@pytest.mark.sampled
 def test_exports_compute_what_training_did_unless_the_original_weights_are_wanted(tmp_path, bits):
     if bits == 4:
         pytest.importorskip("bitsandbytes")

@@ -128,6 +128,8 @@ def test_an_unreadable_optional_file_does_not_block_the_export(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("form", FORMS)
+@pytest.mark.sampled
+@pytest.mark.guard
 def test_exporting_again_replaces_the_model(tmp_path: Path, form: dict[str, Any]) -> None:
     source, path = make_folder(tmp_path / "model"), tmp_path / "tuned"
     export(source, path, **form)

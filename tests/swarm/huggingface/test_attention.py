@@ -54,6 +54,7 @@ def gradients(module):
 
 
 @pytest.mark.parametrize("name", NAMES)
+@pytest.mark.sampled
 def test_blocks_give_the_gradients_of_the_whole(name, tmp_path):
     module = build_whole(
         (write_current if name in CURRENT else write_family)(name, tmp_path), seed=0

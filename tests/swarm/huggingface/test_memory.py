@@ -98,6 +98,7 @@ def test_a_16_bit_base_trains_and_merges_like_a_float32_one(tmp_path, family):
 
 @pytest.mark.parametrize("rank", [0, 4])
 @pytest.mark.parametrize("family", ARCHITECTURES)
+@pytest.mark.sampled
 def test_a_budget_reduces_memory_and_keeps_the_gradient(tmp_path, family, rank):
     spec, _ = describe(published(family, tmp_path), rank=rank, files=2)
     module = perturbed(build(spec, whole(spec), 0))
@@ -162,6 +163,7 @@ def test_the_estimate_matches_what_a_stage_holds(tmp_path, bits):
 
 
 @pytest.mark.parametrize("family", ARCHITECTURES)
+@pytest.mark.sampled
 def test_a_stage_without_weights_is_drawn_without_the_rest(tmp_path, monkeypatch, family):
     (write_family(family, tmp_path) / "model.safetensors").unlink()
     spec, _ = describe(tmp_path, tied=False, files=2)

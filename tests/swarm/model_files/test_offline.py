@@ -41,6 +41,8 @@ def is_offline() -> bool:
         "peft.LoraConfig.__post_init__",
     ],
 )
+@pytest.mark.sampled
+@pytest.mark.guard
 def test_only_the_opening_thread_is_offline(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, target: str
 ) -> None:

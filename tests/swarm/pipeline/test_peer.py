@@ -192,6 +192,8 @@ def test_two_admissions_in_a_row_end_in_the_second() -> None:
     with_stranger(scenario)
 
 
+@pytest.mark.slow
+@pytest.mark.guard
 def test_an_expulsion_while_loading_leaves_a_node_that_can_join_again() -> None:
     async def main() -> None:
         async with open_swarm(small_run(steps=20)) as swarm:

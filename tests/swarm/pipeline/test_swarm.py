@@ -46,6 +46,7 @@ async def four_nodes(swarm: SmallSwarm) -> list[SwarmNode]:
 
 
 @pytest.mark.parametrize("dtype", ["float32", "float64"])
+@pytest.mark.sampled
 def test_four_peers_train_what_one_process_trains(dtype: str) -> None:
     async def main() -> None:
         async with open_swarm(small_run(dtype=dtype)) as swarm:
@@ -219,6 +220,8 @@ def test_a_late_joiner_fetches_the_state_and_serves() -> None:
     run(main)
 
 
+@pytest.mark.slow
+@pytest.mark.guard
 def test_a_late_joiner_goes_on_at_another_donor_when_the_first_dies() -> None:
     async def main() -> None:
         async with open_swarm(small_run(steps=14)) as swarm:

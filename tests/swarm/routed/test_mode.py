@@ -142,6 +142,7 @@ def test_a_diverged_expert_is_not_published_even_after_a_restart(play, monkeypat
     play(script)
 
 
+@pytest.mark.slow
 def test_an_amendment_recovers_an_expert_with_excessive_parameters(play, monkeypatch):
     """Its loss is normal, and its best model is unusable too."""
     train_batch = Learner.train_batch

@@ -19,6 +19,7 @@ gguf = pytest.importorskip("gguf")
 
 
 @pytest.mark.parametrize("options", [{}, {"rank": 2}, {"stages": 3}], ids=str)
+@pytest.mark.sampled
 def test_transformers_reads_back_the_trained_model(tmp_path, options):
     file, folder = export_both(write_family("smollm2", tmp_path / "base"), **options)
     found = load(tmp_path, gguf_file=file.name)(TOKENS).logits

@@ -115,6 +115,8 @@ def test_once_is_an_accident() -> None:
 
 
 @pytest.mark.parametrize("direct", [False, True])
+@pytest.mark.sampled
+@pytest.mark.guard
 def test_a_member_that_computes_wrongly_is_put_out_of_the_run(direct: bool) -> None:
     run = small_run(stages=2, steps=100_000, replicas=3)
     run = dataclasses.replace(run, table=dataclasses.replace(run.table, direct=direct))

@@ -115,6 +115,7 @@ def test_random_four_bit_tensors_are_finite_or_refused() -> None:
     assert 0 < refused < 40
 
 
+@pytest.mark.slow
 def test_retries_after_a_crash_give_the_same_model_at_four_bits() -> None:
     run = run_with("int4", steps=3)
     run = dataclasses.replace(run, table=dataclasses.replace(run.table, direct=True))

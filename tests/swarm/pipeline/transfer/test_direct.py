@@ -86,6 +86,7 @@ def test_what_is_gone_is_made_again(fault: str) -> None:
     virtual_time.run(main)
 
 
+@pytest.mark.slow
 def test_without_room_all_goes_through_the_trainer() -> None:
     async def main() -> None:
         async with open_swarm(direct_run()) as swarm:
@@ -143,6 +144,7 @@ def test_a_late_push_is_not_sent_twice(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("code", ["busy", "failed"])
+@pytest.mark.sampled
 def test_a_refused_push_is_fetched(monkeypatch: pytest.MonkeyPatch, code: str) -> None:
     def refuse(*_: object) -> None:
         raise Refusal(code, "refused by the test")
@@ -193,6 +195,7 @@ def test_an_earlier_release_is_never_told_of_pushes(
     assert rejected == []
 
 
+@pytest.mark.slow
 def test_a_member_that_is_downgraded_rejects_only_the_calls_in_flight() -> None:
     rejected: list[dict] = []
 

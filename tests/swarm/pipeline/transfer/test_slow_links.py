@@ -85,6 +85,7 @@ def test_links_that_slow_down_repeat_no_transfer(tensors_sent, direct, stages, t
     assert len(tensors_sent) == transfers * STEPS * MICROBATCHES
 
 
+@pytest.mark.slow
 def test_a_long_step_stays_direct_with_a_small_cache(tensors_sent, monkeypatch):
     monkeypatch.setattr("murmura.protocols.pipeline.trainer.Trainer._in_flight_max", lambda _: 1)
     run = wide_run(direct=True, microbatches=12, sequences=1)
