@@ -35,7 +35,7 @@ def in_other_modes(run: RunSpec, nodes: int = _STAGES) -> Iterator[RunSpec | str
         try:
             yield run_from_plain(plain | changed)
         except SchemaError as error:
-            yield f"{mode}: {error}"
+            yield f"{mode}: {error.problem if error.path == 'mode' else error}"
 
 
 def loses_experts(run: RunSpec) -> bool:

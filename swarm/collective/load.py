@@ -33,6 +33,8 @@ _GAIN_MIN: Final = 1.1
 """Lion was measured on one small model, so it replaces the default only above this gain."""
 _ROUND_HOPS: Final = 9
 """Messages in sequence: Join, Form, Agree, Begin, the parts, their means, Have, and two for the vote."""
+_GATHER_S: Final = 1.0
+"""A group forms as soon as all have arrived, so equal machines never use up a longer patience."""
 
 
 def round_bytes(run: RunSpec, nodes: int) -> float:
@@ -59,7 +61,8 @@ def load(run: RunSpec, nodes: int) -> StepLoad:
     codec_s = codec_seconds(run, nodes) / spec.local_steps
     if spec.overlap_steps or nodes == 1:
         return StepLoad(samples=samples, sent_bytes=sent, waited_s=blocking_s, codec_s=codec_s)
-    waited_s = blocking_s + spec.gather_floor_s * spec.fragments / spec.local_steps
+    gather_s = min(spec.gather_floor_s, _GATHER_S)
+    waited_s = blocking_s + gather_s * spec.fragments / spec.local_steps
     return StepLoad(samples=samples, waited_bytes=sent, waited_s=waited_s, codec_s=codec_s)
 
 

@@ -56,6 +56,11 @@ def test_with_endless_lines_each_machine_counts_whole(mode: str) -> None:
     assert times(run_of(mode, **table), 6, upload_bytes_s=1e15) == pytest.approx(6, rel=1e-3)
 
 
+def test_patience_for_slow_members_costs_equal_machines_nothing() -> None:
+    patient = run_of("collective", gather_floor_s=20.0, gather_ceiling_s=60.0)
+    assert times(patient, 3) == times(run_of("collective"), 3)
+
+
 def full_pipeline() -> RunSpec:
     """With this many microbatches, filling the stages takes no noticeable time."""
     run = run_of("pipeline")
