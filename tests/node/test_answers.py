@@ -197,6 +197,19 @@ def test_a_run_file_lists_its_held_out_rows_before_training(murmura, tmp_path):
         assert row["text"] == f"Shelf {row['source'].removeprefix('faq.jsonl, line ')}?"
 
 
+@pytest.mark.parametrize("has_tokenizer", [False, True])
+def test_held_out_text_is_listed_with_its_own_line(murmura, tmp_path, has_tokenizer):
+    """The file is longer than one passage."""
+    (tmp_path / "log.txt").write_text("".join(f"<{n}> apples\n" for n in range(1, 6000)))
+    model = {"model": str(make_folder(tmp_path / "model"))} if has_tokenizer else {}
+    (tmp_path / "run.toml").write_text(run_file_for(str(tmp_path / "log.txt"), **model))
+    listed = murmura("eval", tmp_path / "run.toml", "--list", "--json")["held_out"]
+    assert len(listed) > 3
+    for row in listed:
+        line = int(row["source"].removeprefix("log.txt, line "))
+        assert f"<{line + 1}>" in row["text"]
+
+
 @pytest.mark.slow
 def test_a_restarted_node_keeps_its_score(taught, monkeypatch):
     monkeypatch.setattr(sampled, "SECONDS_MIN", 0.0)

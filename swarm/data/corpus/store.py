@@ -54,7 +54,7 @@ class StoreWriter:
         if record.alternatives:
             self.alternatives[key] = record.alternatives
         if self._origins is not None and sequences:
-            self._origins.add(self._end, record.source)
+            self._origins.add(self._end, record.source, spans_lines=record.spans_lines)
         for tokens in sequences:
             self._write(tokens.tobytes())
             self._end += len(tokens)

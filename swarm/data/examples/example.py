@@ -66,3 +66,5 @@ class Record:
     """For messages, such as `faq.csv, line 3`. Never hashed or sent."""
     alternatives: tuple[str, ...] = ()
     """Further accepted answers, for scoring. Never hashed or sent."""
+    spans_lines: bool = False
+    """It is running text, and `source` ends with the number of its first line."""

@@ -187,7 +187,7 @@ class _Reader:
         )
         for item in content:
             if isinstance(item, Passage):
-                records = [Record(item, validation, f"{name}, line {line}")]
+                records = [Record(item, validation, f"{name}, line {line}", spans_lines=True)]
                 line += item.text.count("\n")
             else:
                 if item.section != section:
