@@ -54,11 +54,13 @@ def design(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Design:
     )
 
 
-def samples_min(sequences: int, teach: Goal) -> int:
+def samples_min(sequences: int, teach: Goal, *, tunes_on_text: bool = False) -> int:
     """Return the length of the shortest default run on this many sequences."""
     samples = STEPS_MIN * min(BATCH, sequences)
     if teach == "facts":
         return sequences * max(FACT_PASSES, math.ceil(samples / sequences))
+    if tunes_on_text:  # a few more passes would leave the model worse than it began
+        return min(samples, TUNING_PASSES * sequences)
     return samples
 
 
@@ -68,11 +70,13 @@ def _work(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Work:
     # Frozen weights have no gradient, which saves a third of the work.
     per_second = flops / ((4 + 2 * model.trained_share) * model.active_parameters)
     per_second *= data.sequence_tokens / data.work_tokens(staged=bool(choices.stages))
+    tunes_on_text = found.has_weights and data.is_plain_text
+    least = samples_min(data.sequences, data.teach, tunes_on_text=tunes_on_text)
     tokens = choices.length.in_tokens(
         per_pass=data.tokens,
         per_second=per_second,
         usual_passes=TUNING_PASSES if found.has_weights else PASSES,
-        least=int(samples_min(data.sequences, data.teach) * data.tokens / data.sequences),
+        least=int(least * data.tokens / data.sequences),
     )
     samples = tokens * data.sequences / data.tokens
     batch = choices.batch or min(data.sequences, _usual_batch(choices, found, samples))

@@ -46,4 +46,6 @@ def _passes_max(found: Survey, choices: Choices, *, has_weights: bool) -> int:
     if choices.length != AUTOMATIC and found.teach == "skill":
         return usual
     sequences = len(found.corpus.training)
-    return max(usual, math.ceil(samples_min(sequences, found.teach) / sequences))
+    tunes_on_text = has_weights and found.data.chat is None
+    least = samples_min(sequences, found.teach, tunes_on_text=tunes_on_text)
+    return max(usual, math.ceil(least / sequences))

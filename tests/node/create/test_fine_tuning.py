@@ -37,8 +37,20 @@ def test_it_is_a_run_with_this_model(
     run = run_from_plain(tomllib.loads(text))
     assert run.model == model
     assert run.model.folder == model.folder  # type: ignore[union-attr]
-    assert run.training.steps >= STEPS_MIN
+    if has_weights and text_bytes == 1000:
+        assert tomllib.loads(text)["training"]["passes"] == 3
+    else:
+        assert run.training.steps >= STEPS_MIN
     assert run.optimizer.warmup_steps < run.training.steps
+
+
+@pytest.mark.parametrize("options", [{}, {"mode": "gossip"}, {"own_data": True}, {"experts": True}])
+def test_a_short_text_is_not_repeated_until_a_pretrained_model_memorizes_it(tmp_path, options):
+    text = tmp_path / "letters.txt"
+    text.write_text("".join(f"Letter {n}: the apples are ripe.\n" for n in range(40)))
+    model = make_folder(tmp_path / "model")
+    plain = tomllib.loads(run_file_for(str(text), model=str(model), **options))
+    assert (plain["data"].get("passes_max") or plain["training"]["passes"]) == 3
 
 
 def test_a_model_that_cannot_be_cut_is_refused_before_there_is_a_run(tmp_path: Path) -> None:
