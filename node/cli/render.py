@@ -230,6 +230,8 @@ def _training(report: Mapping[str, Any], section: Mapping[str, Any]) -> str:
         how = "finished (save the model with `murmura export PATH`)"
     elif section.get("waiting_for"):
         how = f"waiting for {section['waiting_for']}"
+        if left_s and step:  # a pipeline's leader always waits for something
+            how += f"; {duration(left_s)} of training left"
     elif not section.get("up") or step is None:
         return f"no: {_reason(report)}"
     elif steps is not None and step >= steps:

@@ -62,6 +62,8 @@ def _facts(progress: Progress, left_s: float | None) -> Iterator[str]:
         yield shown(progress.problems[0])
     elif progress.waiting_for:
         yield f"waiting for {shown(progress.waiting_for)}"
+        if left_s and progress.step:
+            yield f"{duration(left_s)} of training left"
     elif left_s is not None:
         yield f"{duration(left_s)} left"
 

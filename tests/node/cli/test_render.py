@@ -43,6 +43,14 @@ def test_a_node_that_trains_says_how_long_how_good_and_with_whom() -> None:
     ]
 
 
+def test_a_leader_that_waits_for_its_step_still_shows_the_time_left() -> None:
+    report = copy.deepcopy(STATUS)
+    report["services"]["pipeline"] |= {"up": True, "waiting_for": "3 microbatches"}
+    assert next(iter(status_lines(report))) == (
+        "training   waiting for 3 microbatches; 1 h 0 min of training left; step 41 of 120"
+    )
+
+
 def test_a_pipeline_shows_its_stages_and_names_the_slow_member() -> None:
     report = copy.deepcopy(STATUS)
     report["services"]["pipeline"] |= STAGES
