@@ -11,7 +11,8 @@ from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.pipeline.copies.pacing import LINK_SHARE
-from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.copies.rounds import INTERVAL_S
+from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import StepLoad, StepTime
 from murmura.swarm.models import footprint
@@ -21,6 +22,8 @@ from murmura.swarm.pipeline.transfer.shapes import as_sent, output_spec, stage_c
 ROUND_TRIP_S: Final = 0.05
 """Typical between homes on one continent."""
 _COMMIT_ROUND_TRIPS: Final = 2.5
+_COPY_BYTES_PER_PARAMETER: Final = 12
+"""An exact copy has the parameter and AdamW's two moments."""
 
 
 def stage_costs(run: RunSpec) -> tuple[float, ...]:
@@ -74,7 +77,19 @@ def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: 
         seconds=seconds,
         utilization=pipeline.microbatches * sum(passes_s) / (sum(replicas) * seconds),
         limit=max(parts_s, key=parts_s.__getitem__),
+        background_bytes_s=_copied_bytes_s(run, nodes, seconds, upload_bytes_s),
     )
+
+
+def _copied_bytes_s(run: RunSpec, nodes: int, step_s: float, upload_bytes_s: float) -> float:
+    """Return the rate at which an average node uploads copies of its stage."""
+    pipeline = pipeline_of(run)
+    if not pipeline.copies or nodes == 1:
+        return 0.0
+    trained = footprint.trained_parameters(pipeline.model, footprint.whole(pipeline.model))
+    round_bytes = _COPY_BYTES_PER_PARAMETER * trained * (pipeline.stages - 1) / pipeline.stages
+    link_bytes_s = run.settings(PipelineSpec).link_bytes_per_s(upload_bytes_s) or upload_bytes_s
+    return min(round_bytes / max(INTERVAL_S, step_s), LINK_SHARE * link_bytes_s)
 
 
 def _replicas(costs: Sequence[float], nodes: int) -> list[int]:

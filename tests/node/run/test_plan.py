@@ -61,6 +61,15 @@ def test_patience_for_slow_members_costs_equal_machines_nothing() -> None:
     assert times(patient, 3) == times(run_of("collective"), 3)
 
 
+def test_a_slow_pipelines_traffic_includes_its_copies() -> None:
+    def link_share(copies: str) -> float:
+        run = run_of("pipeline", copies=copies)
+        found = plan(run, 3, [0.3] * 3, alone=0.1, upload_bytes_s=UPLOAD)
+        return found.sent_bytes_per_day / (86_400 * UPLOAD)
+
+    assert link_share("always") - link_share("never") == pytest.approx(0.095, abs=0.002)
+
+
 def full_pipeline() -> RunSpec:
     """With this many microbatches, filling the stages takes no noticeable time."""
     run = run_of("pipeline")
