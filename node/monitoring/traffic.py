@@ -9,7 +9,7 @@ from murmura.node.create.length import FLOPS_PER_CORE, GPU_FLOPS
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.gpu_memory import gpu_memory_bytes
 from murmura.node.modes import info_of
-from murmura.node.run.plan import plan_at_speed
+from murmura.node.run.plan import Plan, plan_at_speed
 from murmura.protocols.links import DIRECT_BYTES_PER_S
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.traits import Feature
@@ -17,6 +17,7 @@ from murmura.protocols.shown import duration
 from murmura.swarm.models import footprint
 
 _DAY_S: Final = 86_400.0
+_FAST_BYTES_PER_S: Final = 1e9 / 8
 
 
 def expected_traffic(run: RunSpec, config: NodeConfig) -> str:
@@ -34,12 +35,16 @@ def expected_traffic(run: RunSpec, config: NodeConfig) -> str:
     nodes = max(USUAL_MEMBERS, info.nodes_to_start(run))
     plan = plan_at_speed(run, nodes=nodes, rate=rate, upload_bytes_s=upload_bytes_s)
     if not plan.sent_bytes_per_day:
-        return (
-            f"little, because with {link} one machine is forecast to train while the others are"
+        text = (
+            f"little if, as forecast with {link}, one machine trains while the others are"
             f" on standby; up to {most} per day if they share the work"
         )
+        fast = plan_at_speed(run, nodes=nodes, rate=rate, upload_bytes_s=_FAST_BYTES_PER_S)
+        if fast.sent_bytes_per_day and not config.upload_mbit_s:
+            text += f"; roughly {_size(_run_bytes(fast))} for the run at 1 Gbit/s"
+        return text
     day_bytes = 2 * plan.sent_bytes_per_day
-    run_bytes = day_bytes * plan.seconds / _DAY_S
+    run_bytes = _run_bytes(plan)
     text = (
         f"roughly {_size(day_bytes)} per day of training and {_size(run_bytes)} for the run, sent"
         f" and received, assuming {nodes} machines like this one with {link}"
@@ -50,6 +55,10 @@ def expected_traffic(run: RunSpec, config: NodeConfig) -> str:
     if month_bytes < min(run_bytes, 31 * day_bytes):
         return f"{text}; a month's allowance lasts {duration(month_bytes / day_bytes * _DAY_S)}"
     return text
+
+
+def _run_bytes(plan: Plan) -> float:
+    return 2 * plan.sent_bytes_per_day * plan.seconds / _DAY_S
 
 
 def _samples_per_second(run: RunSpec, config: NodeConfig) -> float | None:
