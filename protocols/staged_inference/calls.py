@@ -72,6 +72,17 @@ class ReleaseCall:
 Call: TypeAlias = HoldCall | FeedCall | ReleaseCall
 
 
+def is_evaluation(call: Call) -> bool:
+    """Tell whether a call has keys that releases before 0.4 count as a protocol fault."""
+    if isinstance(call, ReleaseCall):
+        return False
+    return call.weights.untuned or (isinstance(call, FeedCall) and bool(call.targets))
+
+
+def can_evaluate(software: str) -> bool:
+    return not software.startswith(("0.1.", "0.2.", "0.3."))
+
+
 def call_untrusted(data: Any) -> Call:
     """Check and build a call. Raises RemoteProtocolError only."""
     return cast("Call", decode_untrusted(cast("Any", Call), data, "generation call"))

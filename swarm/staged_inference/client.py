@@ -20,6 +20,7 @@ from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import ErrorCode
 from murmura.protocols.run import DeadlineSpec
+from murmura.protocols.run.public import STATUS_SERVICE, public_status_untrusted
 from murmura.protocols.schema import encode_for_peers
 from murmura.protocols.staged_inference.calls import (
     GENERATE_SERVICE,
@@ -29,6 +30,8 @@ from murmura.protocols.staged_inference.calls import (
     HoldCall,
     ReleaseCall,
     Shapes,
+    can_evaluate,
+    is_evaluation,
 )
 from murmura.protocols.staged_inference.route import Feed, GenerationError, Hold, Route, Swarm, Wait
 from murmura.swarm.calls import (
@@ -103,6 +106,7 @@ class GenerationClient:
         self._serve_locally = serve_locally
         self._rng = rng
         self._sessions: dict[int, _Session] = {}
+        self._evaluators: set[PeerID] = set()
         self._nursery: trio.Nursery | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -181,6 +185,8 @@ class GenerationClient:
                 return (await self._serve_locally(peer, call, tensors)).tensors
             except Refusal as refusal:
                 raise CallError(peer, refusal.reply.code, refusal.reply.reason) from refusal
+        if is_evaluation(call) and peer not in self._evaluators:
+            await self._check_release(peer, deadline_s)
         answer = await self._caller.call(
             peer, GENERATE_SERVICE, encode_for_peers(call), tensors, deadline_s=deadline_s
         )
@@ -190,6 +196,16 @@ class GenerationClient:
         with self._caller.guard.blaming(peer):  # or the next stage would blame this node
             check_untrusted(answer.tensors, expected, self.shapes.vocabulary)
         return answer.tensors
+
+    async def _check_release(self, peer: PeerID, deadline_s: float) -> None:
+        """Raise CallError if the peer is too old to evaluate. One that does not say is tried."""
+        software = ""
+        with suppress(*CALL_FAILURES):
+            answer = await self._caller.call(peer, STATUS_SERVICE, {}, deadline_s=deadline_s)
+            software = public_status_untrusted(answer.message).software or ""
+        if not can_evaluate(software):
+            raise CallError(peer, "bad-request", "evaluation needs version 0.4.0 or later")
+        self._evaluators.add(peer)
 
 
 class _Session:
