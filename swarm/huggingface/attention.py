@@ -35,6 +35,7 @@ def bound_attention(network: Any) -> None:
         AttentionInterface.register(_EAGER, _eager)
         AttentionMaskInterface.register(_EAGER, sdpa_mask)
         config._attn_implementation = _EAGER
+        network.base_model.config._attn_implementation = _EAGER  # a stage's masks use a copy
 
 
 def sdpa(

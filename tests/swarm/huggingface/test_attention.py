@@ -10,9 +10,11 @@ from murmura.protocols.run import ByteTransformerSpec
 from murmura.swarm.huggingface import attention as replaced
 from murmura.swarm.huggingface.attention import bound_attention
 from murmura.swarm.huggingface.causal_lm import build_whole
+from murmura.swarm.huggingface.cutting import build_cut
 from murmura.swarm.huggingface.loss import example_losses
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.models import attention
+from murmura.swarm.models.cut import Cut
 from tests.swarm.huggingface.current import write_current
 from tests.swarm.huggingface.families import write_family
 from tests.swarm.huggingface.matrix import CURRENT
@@ -54,7 +56,6 @@ def gradients(module):
 
 
 @pytest.mark.parametrize("name", NAMES)
-@pytest.mark.sampled
 def test_blocks_give_the_gradients_of_the_whole(name, tmp_path):
     module = build_whole(
         (write_current if name in CURRENT else write_family)(name, tmp_path), seed=0
@@ -66,6 +67,15 @@ def test_blocks_give_the_gradients_of_the_whole(name, tmp_path):
         found, seen = gradients(module)
     assert not seen.has_all_scores
     torch.testing.assert_close(found, expected, atol=2e-4, rtol=1e-3)
+
+
+@pytest.mark.parametrize("name", sorted(replaced.EAGER_TYPES))
+def test_a_stage_keeps_its_results(name, tmp_path):
+    folder = (write_current if name in CURRENT else write_family)(name, tmp_path)
+    stage = build_cut(folder, Cut(range(1), is_first=True, is_last=False), seed=0)
+    expected = stage(TOKENS)
+    bound_attention(stage.network)
+    torch.testing.assert_close(stage(TOKENS), expected, atol=2e-4, rtol=1e-3)
 
 
 def test_the_backward_pass_keeps_no_scores():
