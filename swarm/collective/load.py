@@ -34,7 +34,7 @@ _GAIN_MIN: Final = 1.1
 _ROUND_HOPS: Final = 9
 """Messages in sequence: Join, Form, Agree, Begin, the parts, their means, Have, and two for the vote."""
 _GATHER_S: Final = 1.0
-"""A group forms as soon as all have arrived, so equal machines never use up a longer patience."""
+"""A group forms as soon as all have arrived, so equal machines never wait for a longer timeout."""
 
 
 def round_bytes(run: RunSpec, nodes: int) -> float:
