@@ -84,9 +84,10 @@ def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: 
 def _copied_bytes_s(run: RunSpec, nodes: int, step_s: float, upload_bytes_s: float) -> float:
     """Return the rate at which an average node uploads copies of its stage."""
     pipeline = pipeline_of(run)
-    if not pipeline.copies or nodes == 1:
+    model = run.model.transformer
+    if model is None or not pipeline.copies or nodes == 1:
         return 0.0
-    trained = footprint.trained_parameters(pipeline.model, footprint.whole(pipeline.model))
+    trained = footprint.trained_parameters(model, footprint.whole(model))
     round_bytes = _COPY_BYTES_PER_PARAMETER * trained * (pipeline.stages - 1) / pipeline.stages
     link_bytes_s = run.settings(PipelineSpec).link_bytes_per_s(upload_bytes_s) or upload_bytes_s
     return min(round_bytes / max(INTERVAL_S, step_s), LINK_SHARE * link_bytes_s)
