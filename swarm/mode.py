@@ -357,12 +357,15 @@ class StoresResults(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Handover:
-    """Where the stage of a member that has left is now."""
+    """Where the state of a member that has left is now."""
 
-    stage: int
+    stage: int | None
+    """None in a mode without stages."""
     step: int
     holders: tuple[PeerID, ...]
     """Empty if the handover failed."""
+    remaining: tuple[str, ...] = ()
+    """What no other member has stored, as in `the base weights of stage 1`."""
 
 
 @runtime_checkable
@@ -373,8 +376,8 @@ class Replacing(Protocol):
         """Leave the run once others have this node's state, however long it takes. Raises NotReadyError."""
         ...
 
-    def stop_waiting(self) -> None:
-        """Continue without the missing members. Raises NotReadyError if none is missing."""
+    def stop_waiting(self) -> str | None:
+        """Continue without the missing members, and say what is lost. Raises NotReadyError."""
         ...
 
 
@@ -405,6 +408,14 @@ class Duty(Protocol):
 
 class NotReadyError(Exception):
     """The mode cannot do that yet. The message gives the reason."""
+
+
+class LastHolderError(NotReadyError):
+    """The node keeps running, because no other member has stored these things."""
+
+    def __init__(self, remaining: Sequence[str]) -> None:
+        super().__init__(f"only this node has {'; '.join(remaining)}")
+        self.remaining = tuple(remaining)
 
 
 class ExportRefusedError(Exception):
