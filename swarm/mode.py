@@ -347,6 +347,22 @@ class Replicating(Protocol):
 
 
 @runtime_checkable
+class Concluding(Protocol):
+    """Additional interface of modes whose members end with one model, which the node then records.
+
+    Its `export` passes `ExportOptions.of(options)` to `write_export`, which verifies that record.
+    """
+
+    def final_name(self) -> str | None:
+        """Name the members' agreement on the final model; None while the model may still change.
+
+        The name outlasts restarts. It changes only if this node has finished apart from the other
+        members, and has adopted their result.
+        """
+        ...
+
+
+@runtime_checkable
 class StoresResults(Protocol):
     """Additional interface of modes that store more than checkpoints."""
 

@@ -10,6 +10,7 @@ from typing import Any, Final, Literal, TypeAlias
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.contributions.ledger import Stepping
 from murmura.protocols.earlier_names import formerly
+from murmura.protocols.export_guard import ExportGuard
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
 from murmura.swarm.units import Unit
@@ -174,6 +175,8 @@ EXPORT_OPTIONS: Final = {
     "best": "write the model with the lowest validation loss",
 }
 """The options of `murmura export` in modes that fine-tune and retain their best model."""
+GUARD: Final = "guard"
+"""The option in which the node passes an `ExportGuard` to a `Concluding` mode."""
 EXPORT_DTYPES: Final = ("float32", "bfloat16", "float16")
 Merge: TypeAlias = bool | Literal["original"]
 """Whether an export merges adapters. `original` merges them into the published weights, instead of
@@ -190,11 +193,13 @@ class ExportOptions:
     merge: Merge = False
     dtype: str = ""
     """One of `EXPORT_DTYPES`, or empty for the run's default."""
+    guard: ExportGuard | None = None
 
     @classmethod
     def of(cls, options: Mapping[str, Any]) -> ExportOptions:
         """Read the options that `Mode.export` receives."""
-        return cls(merge=merge_of(options), dtype=str(options.get("dtype", "")))
+        dtype = str(options.get("dtype", ""))
+        return cls(merge=merge_of(options), dtype=dtype, guard=options.get(GUARD))
 
 
 AS_TRAINED: Final = ExportOptions()

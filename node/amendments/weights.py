@@ -14,9 +14,10 @@ from murmura.node.amendments.store import Store
 from murmura.node.errors import NodeError
 from murmura.node.host.paths import make_private_dir
 from murmura.swarm.state.abandoned import abandoned_checkpoints
-from murmura.swarm.state.best_files import read_history, scan_best
-from murmura.swarm.state.checkpoint import FOLDER, scan
+from murmura.swarm.state.best_files import scan_best
+from murmura.swarm.state.checkpoint import scan
 from murmura.swarm.state.copy_files import scan_copies
+from murmura.swarm.state.inventory import inventory_of
 from murmura.swarm.state.start import PARAMETERS_SUFFIX, parameters_file
 
 Rewind: TypeAlias = int | Literal["best"] | None
@@ -62,18 +63,15 @@ def _write_stored(path: Path, store: Store, *, best: bool) -> int:
     from murmura.node.export.checkpoints import export_checkpoints
 
     run = store.active().run
-    folder = store.folder / FOLDER
-    found, refused = scan(folder, run.run_id)
-    found += scan_copies(folder, run.run_id)
-    if not (found or refused or best) and run.amendment is not None:
+    stored = inventory_of(store.folder, run)
+    found = stored.states
+    if not (found or stored.refused or best) and run.amendment is not None:
         return run.first_step and _write_step(path, store, None, run.first_step)
     try:
         if best:
-            retained, _ = scan_best(folder, run.run_id)
-            return int(export_best(path, run, retained, [read_history(folder)], found)["step"])
-        return int(
-            export_checkpoints(path, run, found, step=None, final=True, refused=refused)["step"]
-        )
+            return int(export_best(path, run, stored.best, [stored.history], found)["step"])
+        facts = export_checkpoints(path, run, found, step=None, final=True, refused=stored.refused)
+        return int(facts["step"])
     except NodeError as error:
         raise NodeError(
             str(error), "start the nodes with `murmura run`, and amend while they run"

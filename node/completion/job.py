@@ -19,7 +19,7 @@ from murmura.node.host.logs import DISPLAY
 from murmura.node.modes import info_of
 from murmura.node.participation.crediting import ask_members
 from murmura.node.participation.participation import Participation
-from murmura.node.training.service import TrainingService
+from murmura.node.training.service import TrainingService, training_of
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.run import RunSpec
 
@@ -126,6 +126,8 @@ class Job:
         is_complete = False
         async with trio.open_nursery() as nursery:
             nursery.start_soon(cancel_once_queued, nursery.cancel_scope)
+            if self.export is not None:
+                (await training_of(participation)).expect_result(self.export)
             await completion.wait(partial(self._collect, participation))
             is_complete = not has_queue()
             nursery.cancel_scope.cancel()
@@ -176,10 +178,9 @@ async def _export_patiently(participation: Participation, path: Path) -> None:
 
 
 async def _export(participation: Participation, path: Path) -> None:
-    assert participation.training is not None
+    training = await training_of(participation)
     await trio.to_thread.run_sync(check_destination, path, participation.local_run())
     await ask_members(participation)  # for the list of contributors
-    facts = await participation.training.export(path, {})
-    for warning in facts.get("warnings", ()):
+    for warning in await training.collect(path):
         log.warning("%s", warning)
     log.info("exported: %s", path, extra=DISPLAY)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any
@@ -12,17 +14,26 @@ from typing import Any
 import torch
 
 from murmura.node.errors import NodeError
+from murmura.node.export.options import lesser_model
 from murmura.node.modes import info_of
+from murmura.protocols.export_guard import LesserModelError
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.export.identity import model_hash
 from murmura.swarm.export.single_file import ExportError
-from murmura.swarm.export.stored_model import PartsMissingError, StoredModel, load_parameters
+from murmura.swarm.export.stored_model import (
+    PartsMissingError,
+    StoredModel,
+    load_parameters,
+    load_start,
+)
 from murmura.swarm.export.writing import write_export
 from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
 from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, Refused, latest_first
 from murmura.swarm.state.copy_files import is_compact
+from murmura.swarm.state.inventory import StartFile
 
 
 def export_checkpoints(
@@ -34,12 +45,14 @@ def export_checkpoints(
     options: ExportOptions = AS_TRAINED,
     final: bool = False,
     refused: Sequence[Refused] = (),
+    start: StartFile | None = None,
 ) -> dict[str, Any]:
     """Write the newest complete model among the checkpoints, or that of `step`. Raises NodeError.
 
     Args:
       final: if the run has finished, fail instead of falling back to an older model.
       refused: checkpoints whose manifest is unreadable; the final one may be among them.
+      start: is written if no complete checkpoint is as new.
     """
     steps = run.training.steps
     info = info_of(run.mode)
@@ -50,13 +63,45 @@ def export_checkpoints(
     paced = [c for c in checkpoints if not info.stored_model or c.manifest.part == needed[0]]
     candidates = list(_candidates(run, checkpoints, step))
     if final and any(c.manifest.version >= steps for c in paced):
+        recorded = options.guard.recorded if options.guard else ""
+        if recorded and (found := find_final(run, checkpoints, recorded)):
+            return write_model(path, run, found[0], options)
         del candidates[1:]
+    elif start is not None and step in (None, start.step):
+        newer = [c for c in checkpoints if c.manifest.version >= start.step]
+        older = [c for c in checkpoints if c.manifest.version < start.step]
+        candidates = [
+            *_candidates(run, newer, step),
+            partial(load_start, start),
+            *_candidates(run, older, step),
+        ]
     model = _first_readable(candidates, step)
     if final and model.step < steps:
         for item in refused:
             if item.version >= steps:
                 raise explained(CheckpointRefusedError(f"{item.path}: {item.reason}"))
     return write_model(path, run, model, options)
+
+
+def find_final(
+    run: RunSpec, checkpoints: Sequence[Checkpoint], sha256: str
+) -> tuple[StoredModel, str] | None:
+    """Return the intact model of the last step that has this hash, together with its hash.
+
+    Args:
+      sha256: if it is empty, only the newest model is considered.
+    """
+    steps = run.training.steps
+    if not (last := [c for c in checkpoints if c.manifest.version >= steps]):
+        return None
+    candidates = _candidates(run, checkpoints if info_of(run.mode).stored_model else last, None)
+    for load in islice(candidates, None if sha256 else 1):
+        with suppress(CheckpointRefusedError, DataError, ExportError):
+            model = load()
+            is_final = model.step >= steps and not model.flaw
+            if is_final and sha256 in (found := model_hash(model.parameters), ""):
+                return model, found
+    return None
 
 
 def write_model(
@@ -72,6 +117,8 @@ def write_model(
         return write_export(path, run, model, options)
     except CheckpointRefusedError as error:  # of parameters that are loaded on demand
         raise explained(error) from error
+    except LesserModelError as error:
+        raise lesser_model(path, error) from error
     except (DataError, ExportError) as error:
         raise NodeError(str(error)) from error
     except OSError as error:

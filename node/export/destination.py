@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 import tempfile
+from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from murmura.node.errors import ConfigError, file_error
+from murmura.protocols.export_guard import ExportGuard
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.traits import Feature
@@ -17,18 +20,38 @@ from murmura.swarm.model_files.folder import ABOUT, is_gguf, is_library
 _HEADER_BYTES_MAX: Final = 16 << 20
 _GGUF_RUN: Final = re.compile(rb"murmura\.run_id.{12}([0-9a-f]{64})", re.DOTALL)
 """The key is followed by its value's type and length."""
+_GGUF_STEP: Final = re.compile(rb"murmura\.step.{4}(.{8})", re.DOTALL)
+_UNREADABLE: Final = (OSError, KeyError, TypeError, ValueError, RecursionError)
 _ANOTHER: Final = "choose another path, or delete it first"
 
 
 def exported_run(path: Path) -> RunID | None:
     """Return the run whose export is at this path, or None if it is no export."""
     try:
-        if path.is_dir():
-            about = next(path.glob(f"*/{ABOUT}"), path) if is_library(path) else path / ABOUT
-            return RunID.from_text(json.loads(about.read_bytes())["run_id"])
-        return RunID.from_text(_run_in_header(path)) if path.is_file() else None
-    except (OSError, KeyError, TypeError, ValueError, RecursionError):
+        return RunID.from_text(str(_about(path)["run_id"]))
+    except _UNREADABLE:
         return None
+
+
+def guard_for(path: Path, run: RunSpec, recorded: str) -> ExportGuard:
+    """Return the conditions for an export to this path, given the final model's hash, if any."""
+    guard = ExportGuard(steps=run.training.steps, recorded=recorded)
+    first_end = run.amendment.original_steps if run.amendment else guard.steps
+    with suppress(*_UNREADABLE):
+        about = _about(path)
+        if about["run_id"] == str(run.run_id) and about["step"] >= min(guard.steps, first_end):
+            guard.replaces = about["step"]
+    return guard
+
+
+def fingerprint(path: Path) -> str:
+    """Hash the names, sizes and times of an export's files; empty if one is unreadable."""
+    try:
+        files = sorted(path.rglob("*")) if path.is_dir() else [path]
+        facts = [(str(file), file.stat().st_size, file.stat().st_mtime_ns) for file in files]
+    except OSError:
+        return ""
+    return hashlib.sha256(json.dumps(facts).encode()).hexdigest()
 
 
 def check_destination(path: Path, run: RunSpec | None) -> None:
@@ -55,11 +78,25 @@ def check_destination(path: Path, run: RunSpec | None) -> None:
         raise ConfigError(f"{path} is a directory, but this export is one file", _ANOTHER)
 
 
-def _run_in_header(path: Path) -> str:
+def _about(path: Path) -> Any:
+    """Return an export's metadata. Raises one of `_UNREADABLE`."""
+    if path.is_dir():
+        about = next(path.glob(f"*/{ABOUT}"), path) if is_library(path) else path / ABOUT
+        return json.loads(about.read_bytes())
+    if not path.is_file():
+        return {}
     with path.open("rb") as file:
         if is_gguf(path):
-            found = _GGUF_RUN.search(file.read(_HEADER_BYTES_MAX))
-            return found[1].decode() if found else ""
+            return _about_gguf(file.read(_HEADER_BYTES_MAX))
         length = int.from_bytes(file.read(8), "little")
         header = json.loads(file.read(min(length, _HEADER_BYTES_MAX)))
-    return str(json.loads(header["__metadata__"]["murmura"])["run_id"])
+    return json.loads(header["__metadata__"]["murmura"])
+
+
+def _about_gguf(header: bytes) -> dict[str, Any]:
+    run = _GGUF_RUN.search(header)
+    step = _GGUF_STEP.search(header)
+    return {
+        "run_id": run[1].decode() if run else "",
+        "step": int.from_bytes(step[1], "little") if step else 0,
+    }

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Final
 
-from murmura.node.errors import NodeError
+from murmura.node.errors import ControlError, NodeError
 from murmura.node.modes import info_of
+from murmura.protocols.export_guard import LesserModelError
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation, ValidationHistory
 from murmura.swarm.export.result import option_refusal
 
+LESSER_MODEL: Final = "lesser-model"
+"""The code of a refusal that the option `force` overrides."""
 NEWEST_IS_BEST: Final = (
     "this run teaches facts and has no validation loss, so --best takes its newest model"
 )
@@ -21,6 +25,14 @@ def check_options(mode: str, options: Iterable[str]) -> None:
     for option in options:
         if refusal := option_refusal(info_of(mode), option):
             raise NodeError(refusal, "`murmura export PATH` writes the newest model")
+
+
+def lesser_model(path: Path, error: LesserModelError) -> ControlError:
+    return ControlError(
+        LESSER_MODEL,
+        f"nothing was written to {path}: {error}",
+        "start the members that have the final model; `murmura export PATH --force` writes this one",
+    )
 
 
 def no_best_model() -> NodeError:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from murmura.node.control.client import open_control
-from murmura.node.errors import NotRunningError
+from murmura.node.errors import ControlError, NodeError, NotRunningError
 from murmura.node.export.options import check_options
 from murmura.node.host.config import Effective
 from murmura.node.run.snapshot import snapshot_path
@@ -71,13 +71,36 @@ class SharedModel:
             what = "this run is stopped" if self.settings.paths.named_run else "no node is running"
             facts["warnings"].append(f"{what}; exported from the stored checkpoints")
             return facts
+        except ControlError as error:
+            if error.code != "not-now":
+                raise
+            return self._export_instead(path, options, error)
+
+    def _export_instead(
+        self, path: Path, options: Mapping[str, Any], refusal: ControlError
+    ) -> dict[str, Any]:
+        """Use the disk of a node that is paused, starting or waiting for members."""
+        try:
+            facts = self._export_stored(path, options)
+        except ControlError:
+            raise
+        except NodeError as error:
+            raise NodeError(f"{refusal.reason}; {error.reason}", refusal.hint) from error
+        if facts is None:
+            raise refusal
+        facts["warnings"].append(
+            "the node is paused, starting or waiting for members; exported from the stored checkpoints"
+        )
+        return facts
 
     def _export_stored(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any] | None:
         """Return None if there are no checkpoints, or an option needs the running mode."""
         paths = self.settings.paths
-        if further := [option for option in options if option not in EXPORT_OPTIONS]:
+        if further := [option for option in options if option not in (*EXPORT_OPTIONS, "force")]:
             if spec := last_spec(paths):
                 check_options(spec.mode, further)
             return None
         form = ExportOptions.of(options)
-        return export_last_run(path, paths, form, best="best" in options, also=self.also)
+        return export_last_run(
+            path, paths, form, best="best" in options, also=self.also, force="force" in options
+        )

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from murmura.node.errors import NodeError
+from murmura.node.export.destination import guard_for
 from murmura.node.export.options import (
     NEWEST_IS_BEST,
     best_model_advice,
@@ -21,12 +22,13 @@ from murmura.node.history.contributions import read_ledger
 from murmura.node.history.model_card import write_credits
 from murmura.node.host.paths import Paths
 from murmura.node.run.last_run import addressed_run
-from murmura.node.stored.runs import StoredRun, amendments_of, stored_runs
+from murmura.node.stored.runs import amendments_of, stored_runs
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.judging import remedy
 from murmura.protocols.validation import ValidationHistory
 from murmura.swarm.answers.stored import stored_answers
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
+from murmura.swarm.state.inventory import StoredRun
 
 
 def export_last_run(
@@ -37,20 +39,30 @@ def export_last_run(
     best: bool = False,
     step: int | None = None,
     also: Sequence[Path] = (),
+    force: bool = False,
 ) -> dict[str, Any] | None:
     """Export the named or last run from its checkpoints, or return None if it has none."""
     last = addressed_run(paths)
     runs = [run for run in stored_runs(paths.state_dir, also) if run.run_id == last]
-    if not any(run.checkpoints or run.copies or run.best for run in runs):
+    if not any(run.has_weights for run in runs):
         return None
-    return export_runs(path, runs, options, step=step, best=best, final=step is None)
+    if step is None and not (best or force):
+        record = next(run.final for run in runs if run.has_weights)
+        recorded = record.sha256 if record else ""
+        options = replace(options, guard=guard_for(path, _only_run(runs), recorded))
+    # A host may have vanished after the last step, so that the run has to return to a copy.
+    may_return = any(run.copies and run.final is None for run in runs)
+    final = step is None and not may_return
+    return export_runs(path, runs, options, step=step, best=best, final=final)
 
 
 def export_file(path: Path, file: Path, state_dir: Path) -> dict[str, Any]:
     """Export the model that one checkpoint belongs to, by its file or manifest."""
     stem = file.resolve().with_suffix("")
     for run in stored_runs(state_dir):
-        alone = replace(run, checkpoints=[], copies=[], best={}, history=ValidationHistory())
+        alone = replace(
+            run, checkpoints=[], copies=[], best={}, start=None, history=ValidationHistory()
+        )
         for found in (run.checkpoints, run.abandoned, list(run.best.values())):
             step = next((c.manifest.version for c in found if c.file.with_suffix("") == stem), None)
             if step is None:
@@ -74,7 +86,9 @@ def export_abandoned(
         raise NodeError(f"this node has left no work behind at step {step}", hint)
     history = ValidationHistory()  # the stored one is that of the surviving lineage
     runs = [
-        replace(r, checkpoints=r.abandoned, copies=[], history=history) for r in runs if r.abandoned
+        replace(r, checkpoints=r.abandoned, copies=[], start=None, history=history)
+        for r in runs
+        if r.abandoned
     ]
     return export_runs(path, runs, options, step=left[-1] if step is None else step, abandoned=True)
 
@@ -95,7 +109,7 @@ def export_runs(
     from murmura.node.export.checkpoints import export_checkpoints
 
     runs = [run for run in runs if run.run_id == spec.run_id]
-    found = [checkpoint for run in runs for checkpoint in (*run.checkpoints, *run.copies)]
+    found = [checkpoint for run in runs for checkpoint in run.states]
     warnings = []
     histories = [run.history for run in runs]
     folder = runs[0].folder
@@ -114,8 +128,9 @@ def export_runs(
         warnings += facts["warnings"]
     else:
         refused = [item for run in runs for item in run.refused]
+        start = next((run.start for run in runs if run.start), None)
         facts = export_checkpoints(
-            path, spec, found, step=step, options=options, final=final, refused=refused
+            path, spec, found, step=step, options=options, final=final, refused=refused, start=start
         )
         warnings += histories[0].until(facts["step"]).warnings
         if diverged and any(run.best for run in runs):
@@ -138,7 +153,7 @@ def export_runs(
 
 
 def _only_run(runs: Sequence[StoredRun]) -> RunSpec:
-    stored = {run.run_id for run in runs if run.checkpoints or run.copies or run.best}
+    stored = {run.run_id for run in runs if run.has_weights}
     # This node's copy of a run wins: it says where the base model is on this machine.
     specs = {r.run_id: r.spec for r in reversed(runs) if r.run_id in stored and r.spec is not None}
     if not specs:

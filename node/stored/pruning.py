@@ -14,7 +14,7 @@ from murmura.node.run.disk import EARLIER, GIVEN_UP, tree_bytes
 from murmura.node.run.model_store import DOWNLOAD
 from murmura.node.stored.catalogue import Entry
 from murmura.node.stored.removal import starting_points
-from murmura.node.stored.runs import StoredRun, read_stored
+from murmura.node.stored.runs import read_stored
 from murmura.node.stored.summary import summarize
 from murmura.protocols.run import RunSpec
 from murmura.swarm.state.abandoned import ABANDONED
@@ -25,6 +25,7 @@ from murmura.swarm.state.checkpoint import (
     latest_first,
     verify,
 )
+from murmura.swarm.state.inventory import StoredRun
 from murmura.swarm.state.start import whole_starts
 
 _DOWNLOADS: Final = ("shards", DOWNLOAD)
@@ -77,7 +78,7 @@ def _needed(stored: StoredRun, run: RunSpec) -> set[Checkpoint]:
     needed = {found[0] for found in by_part.values()}
     # With the copies of other stages, an older step may be the newest complete one.
     parts = info_of(run.mode).checkpoint_parts(run)
-    shared = [c for c in (*stored.checkpoints, *stored.copies) if c.manifest.part in parts]
+    shared = [c for c in stored.states if c.manifest.part in parts]
     steps = {start.step for start in whole_starts(run.run_id, shared, parts)[:1]}
     needed |= {c for c in stored.checkpoints if c.manifest.version in steps}
     return needed if not stored.refused and _are_intact(needed) else set()

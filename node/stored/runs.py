@@ -1,9 +1,8 @@
-"""Finds the checkpoints of every run in a state directory. Does not import torch."""
+"""Reads the inventory of every run in a state directory. Does not import torch."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -13,32 +12,11 @@ from murmura.node.run.file_places import with_model_folder
 from murmura.node.run.last_run import addressed_run
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
-from murmura.protocols.validation import ValidationHistory
-from murmura.swarm.state.abandoned import abandoned_checkpoints
-from murmura.swarm.state.best_files import BestPart, read_history, scan_best
-from murmura.swarm.state.checkpoint import FOLDER, WHOLE, Checkpoint, Refused, scan
-from murmura.swarm.state.copy_files import scan_copies
+from murmura.swarm.state.inventory import StoredRun, read_inventory
 from murmura.swarm.state.start import AMENDMENTS
 
 if TYPE_CHECKING:
     from murmura.node.amendments.store import Store
-
-
-@dataclass(frozen=True, slots=True)
-class StoredRun:
-    """One run's directory."""
-
-    run_id: RunID
-    folder: Path
-    spec: RunSpec | None
-    checkpoints: list[Checkpoint]
-    refused: list[Refused]
-    best: dict[BestPart, Checkpoint]
-    best_refused: list[Refused]
-    history: ValidationHistory
-    abandoned: list[Checkpoint]
-    copies: list[Checkpoint] = field(default_factory=list)
-    """A pipeline member's copies of all stages."""
 
 
 def stored_runs(state_dir: Path, also: Sequence[Path] = ()) -> Iterator[StoredRun]:
@@ -54,23 +32,7 @@ def stored_runs(state_dir: Path, also: Sequence[Path] = ()) -> Iterator[StoredRu
 
 def read_stored(folder: Path, run_id: RunID) -> StoredRun:
     """Raises NodeError if the run's amendments are damaged."""
-    found, refused = scan(folder / FOLDER, run_id)
-    whole, odd = scan(folder / WHOLE, run_id)
-    best, best_refused = scan_best(folder / FOLDER, run_id)
-    spec = _spec(folder, run_id)
-    history = read_history(folder / FOLDER)
-    return StoredRun(
-        run_id,
-        folder,
-        spec,
-        found + whole,
-        refused + odd,
-        best,
-        best_refused,
-        history,
-        abandoned_checkpoints(folder, run_id),
-        scan_copies(folder / FOLDER, run_id),
-    )
+    return read_inventory(folder, run_id, _spec(folder, run_id))
 
 
 def last_spec(paths: Paths) -> RunSpec | None:

@@ -12,10 +12,11 @@ from murmura.node.modes import info_of
 from murmura.node.run import model_store
 from murmura.node.run.disk import tree_bytes
 from murmura.node.stored.catalogue import Entry
-from murmura.node.stored.runs import StoredRun, amendments_of, read_stored
+from murmura.node.stored.runs import amendments_of, read_stored
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.answers.stored import read_scored
+from murmura.swarm.state.inventory import StoredRun
 
 
 def summarize(entry: Entry, status: Mapping[str, Any] | None = None) -> dict[str, Any]:
@@ -45,7 +46,7 @@ def stored_step(stored: StoredRun, run: RunSpec) -> int:
     parts = info_of(run.mode).checkpoint_parts(run)
     steps = [
         checkpoint.manifest.version
-        for checkpoint in (*stored.checkpoints, *stored.copies)
+        for checkpoint in stored.states
         if run.shares_steps or checkpoint.manifest.part not in parts[1:]
     ]
     return min(max(steps, default=run.first_step), run.training.steps)

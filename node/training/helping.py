@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import trio
 
-from murmura.node.errors import NodeError
+from murmura.node.errors import ControlError
 from murmura.node.host.files import write_atomically
 from murmura.node.host.logs import DISPLAY
 from murmura.node.machine.machine import Machine
@@ -91,8 +91,8 @@ class Helper:
         return Progress(role="helps", step=self._step, waiting_for=waits, resting=True)
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
-        raise NodeError(
-            "this node is a helper and holds no model", "use a node that hosts or trains"
+        raise ControlError(
+            "not-now", "this node is a helper and holds no model", "use a node that hosts or trains"
         )
 
     @property

@@ -14,12 +14,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from murmura.node.errors import NodeError
+from murmura.node.errors import ControlError, NodeError
 from murmura.node.export.options import (
     NEWEST_IS_BEST,
     best_model_advice,
     check_options,
     final_model_advice,
+    lesser_model,
     no_best_model,
 )
 from murmura.node.files.run_end import RunEnd
@@ -39,8 +40,10 @@ from murmura.node.run.forecast import (
     room_for_activations,
 )
 from murmura.node.services import Generating
+from murmura.node.training.ending import Ending
 from murmura.node.training.mode_duty import DutyService
 from murmura.protocols.divergence import HALTED
+from murmura.protocols.export_guard import LesserModelError
 from murmura.protocols.run import (
     RunSpec,
 )
@@ -115,6 +118,13 @@ class TrainingService:
         self._endpoints = participation.phase_endpoints(mode.limits)
         self._running = trio.CancelScope()
         self._has_drained = False
+        self._ending = Ending(
+            self._files.run,
+            participation.membership.folder,
+            participation.checkpoints,
+            mode,
+            self._live_progress,
+        )
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         can_compute = self._gpu is None or await self._gpu.works()
@@ -180,6 +190,10 @@ class TrainingService:
                 nursery.start_soon(self._end_after, self._gpu.failed)
             if (target := heap_target_bytes(run, machine.config)) is not None:
                 nursery.start_soon(trim_above, target)
+            loaded = trio.Event()
+            nursery.start_soon(
+                self._ending.run, lambda: not (loaded.is_set() or self._files.problem)
+            )
             try:
                 await self._files.fetch(resources.codec)
                 nursery.start_soon(self._files.give)
@@ -193,6 +207,7 @@ class TrainingService:
                     self._endpoints = duty.endpoints
                     await duty.relieve()
                 await nursery.start(mode.run, resources)
+                loaded.set()
                 nursery.start_soon(self._monitor)
                 nursery.start_soon(
                     participation.checkpoints.keep_retrying, mode.parts, resources.compute
@@ -265,6 +280,9 @@ class TrainingService:
 
     def progress(self) -> Progress:
         """Return the training progress in O(1)."""
+        return self._ending.annotate(self._live_progress())
+
+    def _live_progress(self) -> Progress:
         if problem := self._refused or self._files.problem or (self._gpu and self._gpu.problem):
             return Progress(finished=False, problems=(problem,))
         progress = self._mode.progress()
@@ -335,6 +353,7 @@ class TrainingService:
             progress
             | {"problems": list(progress["problems"]), "warnings": list(progress["warnings"])}
             | self._validation_status()
+            | {"final_sha256": self._ending.sha256 or None}
             | {"forecast": [dataclasses.asdict(part) for part in self._forecasts]}
             | ({"shards": self._files.shards.feed.detail()} if self._files.shards else {})
             | self._mode.detail()
@@ -361,8 +380,34 @@ class TrainingService:
         except DataError as error:
             raise NodeError(str(error)) from error
 
+    def expect_result(self, path: Path) -> None:
+        """Announce `collect`, so that the final model at this path counts as stored."""
+        self._ending.destination = path
+
+    async def collect(self, path: Path) -> list[str]:
+        """Write the final model unless it is there already, and return warnings. Raises NodeError."""
+        self.expect_result(path)
+        await self._ending.update()
+        if await self._ending.is_collected():
+            return []
+        sha256 = self._ending.sha256
+        facts = await self._export(path, {}, needs_final=True)
+        await self._ending.note_collected(path, sha256)
+        return list(facts.get("warnings", ()))
+
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the model. Raises NodeError."""
+        others = {name: value for name, value in options.items() if name != "force"}
+        return await self._export(path, others, force=bool(options.get("force")))
+
+    async def _export(
+        self,
+        path: Path,
+        options: Mapping[str, Any],
+        *,
+        force: bool = False,
+        needs_final: bool = False,
+    ) -> dict[str, Any]:
         participation = self._participation
         check_options(self.name, options)
         notes = []
@@ -374,9 +419,7 @@ class TrainingService:
         if best and not (checkpoints.enabled and checkpoints.best.history.best):
             raise no_best_model()
         progress = self.progress()
-        warnings = (
-            [] if progress.finished else ["the run has not finished: this is not the final model"]
-        )
+        warnings = []
         run = self._files.run
         lacks_base = self._files.is_partial and run.model.lora
         try:
@@ -388,9 +431,12 @@ class TrainingService:
                     "this node has only its stage of the base model: load the adapters on a complete"
                     " copy, or use `murmura export --merged`"
                 )
-            facts = await self._mode.export(path, options)
+            facts = await self._ending.export(path, options, force=force, needs_final=needs_final)
             if not run.traits.has(Feature.SHARED_MODEL):
                 return facts  # this node's progress and score describe only its own work
+            is_recorded = self._ending.sha256 and not force and facts["step"] == run.training.steps
+            if not (progress.finished or is_recorded):
+                warnings.insert(0, "the run has not finished: this is not the final model")
             is_scored = not (best or options.get("consensus") or merge_of(options) == "original")
             warnings += await trio.to_thread.run_sync(
                 write_credits,
@@ -411,14 +457,18 @@ class TrainingService:
             return facts | {
                 "warnings": [*notes, *facts.get("warnings", ()), *warnings, *progress.problems]
             }
+        except LesserModelError as error:
+            raise lesser_model(path, error) from error
         except StageMissingError as error:
-            raise NodeError(
+            raise ControlError(
+                "not-now",
                 str(error),
-                "try again in a moment; if a member has left, restart it, or stop this node and add"
+                "try again in a moment; if a member has left, restart it, or add"
                 " a copy of that member's state directory with `murmura export PATH --also DIR`",
             ) from error
         except ExportRefusedError as error:
-            raise NodeError(
+            raise ControlError(
+                "not-now",
                 str(error),
                 "try again in a moment; `murmura checkpoints export PATH` writes a stored model",
             ) from error
@@ -434,6 +484,13 @@ class TrainingService:
             raise NodeError(
                 f"cannot write {path}: {error.strerror}", "name a path that this node may write"
             ) from error
+
+
+async def training_of(participation: Participation) -> TrainingService:
+    """Wait until a node that hosts or trains has started its mode."""
+    while (training := participation.machine.services.find(TrainingService)) is None:  # noqa: ASYNC110 - polls
+        await trio.sleep(_MONITOR_S)
+    return training
 
 
 def _check_gguf(path: Path, run: RunSpec) -> None:

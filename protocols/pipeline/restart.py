@@ -19,6 +19,7 @@ Rules:
   - A forced term starts a separate history (`term`). Checkpoints of another history are never usable.
   - If replicas have different files for one step, the most common file wins, and the other replicas join as new peers.
   - In a run with copies, a term may start without some stages, so that it can admit their replacements (`copies`).
+  - A finished run resumes only from its last step, unless the term is forced.
   - Members of the newest known record are trusted, as everywhere in the ledger. Former members are trusted only about
     their checkpoints, and only where that loses nothing (`former_members`).
 
@@ -164,6 +165,7 @@ class Restart:
         self._circle = Circle(me, incarnation, disk.others, settings.silence_s)
         self._offers = disk.claims
         self._copied_step = disk.copied_step
+        self._has_finished = disk.has_finished
         self._vote = disk.vote
         self._may_vote = disk.may_vote
         self._replies: deque[Tell] = deque()
@@ -588,10 +590,12 @@ class Restart:
                 if self._counts(offer):
                     key = offer.epoch, offer.step, offer.lineage
                     by_step.setdefault(key, {}).setdefault(peer, offer)
+        is_final = self._has_finished and self._newest.step == self._settings.steps
+        oldest = self._settings.steps if is_final and not self._new_term else self._copied_step
         plans = [
             _Plan(key[1], _of_most(by_step[key]), newer=key != max(by_step))
             for key in sorted(by_step, reverse=True)
-            if key[1] >= (self._copied_step or 0)
+            if key[1] >= (oldest or 0)
         ]
         plan = max(plans, key=lambda plan: plan.stages, default=None)
         if plan is not None and plan.stages == self._settings.stages:

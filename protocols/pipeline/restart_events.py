@@ -41,6 +41,8 @@ class Disk:
     """The incarnation to reuse, if the previous process ended before it resumed or joined the run."""
     copied_step: int | None = None
     """In a run with copies, the newest step for which this node can supply every stage."""
+    has_finished: bool = False
+    """This node has recorded the end of the run, so only an operator may take it back."""
 
     def with_copies(
         self, step: int | None, stage: int, first_step: int, *, goes_back: bool

@@ -324,6 +324,11 @@ def began_with(before: Record, term: int, step: int) -> tuple[Beginning, ...]:
     return (*kept, Beginning(term, step))[-BEGAN_MAX:]
 
 
+def term_of_step(newest: Record) -> int:
+    """Return the term that committed a record's step. Later terms have only resumed from it."""
+    return max((term.epoch for term in newest.began if term.step < newest.step), default=0)
+
+
 def is_overtaken(newest: Record, term: int, step: int) -> bool:
     """Return whether a step of a term is superseded by a later term that started at an earlier step.
 

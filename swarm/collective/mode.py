@@ -175,6 +175,9 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
     def _result(self, model: Replica) -> tuple[str, Tensor]:
         return model.base.hex(), model.outer.parameters
 
+    def final_name(self) -> str | None:
+        return self._final_model()
+
     def judges(self) -> Collection[PeerID]:
         """Return the peers of a verified run whose work is used: their verdicts count."""
         return frozenset(filter(self.is_judge, (self._context.me, *self._claims)))

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from torch import Tensor
 
-from murmura.swarm.export.single_file import ExportError
+from murmura.swarm.export.single_file import ExportError, read_export
 from murmura.swarm.hosting.module import PARAMETERS
 from murmura.swarm.hosting.spool import SpooledTensors
-from murmura.swarm.state.checkpoint import Checkpoint
+from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint
+from murmura.swarm.state.inventory import StartFile
+from murmura.swarm.state.portable import parameters_in
 
 _NAMED_MAX: Final = 16
 
@@ -23,6 +26,8 @@ class StoredModel:
     parameters: Mapping[str, Tensor]
     about: Mapping[str, Any] = field(default_factory=dict)
     """Metadata that the mode adds to the export."""
+    flaw: str = ""
+    """Why it is less than the trained model, as in `2 experts were given up`."""
 
 
 class PartsMissingError(ExportError):
@@ -37,6 +42,18 @@ class PartsMissingError(ExportError):
 def load_parameters(checkpoint: Checkpoint) -> dict[str, Tensor]:
     """Return a checkpoint's parameters, without optimizer state. Raises CheckpointRefusedError."""
     return parameters_of(load_checkpoint(checkpoint, None))
+
+
+def load_start(start: StartFile) -> StoredModel:
+    """Return the model from which an amendment starts. Raises CheckpointRefusedError, ExportError."""
+    try:
+        with start.path.open("rb") as file:
+            sha256 = hashlib.file_digest(file, "sha256").hexdigest()
+    except OSError as error:
+        raise CheckpointRefusedError(f"{start.path} cannot be read: {error.strerror}") from error
+    if sha256 != start.sha256:
+        raise CheckpointRefusedError(f"{start.path} does not match the hash in its amendment")
+    return StoredModel(start.step, parameters_in(read_export(start.path)[1]))
 
 
 def parameters_of(state: Mapping[str, Tensor]) -> dict[str, Tensor]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -10,6 +11,7 @@ from torch import Tensor
 
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.export.identity import checked
 from murmura.swarm.export.single_file import describe, write_tensors
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.mode_info import EXPORT_DTYPES, ExportOptions, Merge
@@ -34,9 +36,17 @@ _OPTIONAL_FACTS: Final = (
 def write_export(
     path: Path, run: RunSpec, model: StoredModel, options: ExportOptions
 ) -> dict[str, Any]:
-    """Write a model, and return the facts that `murmura export` prints. Raises DataError, OSError."""
+    """Write a model, and return the facts that `murmura export` prints.
+
+    Raises DataError and OSError, and LesserModelError before anything is replaced.
+    """
+    parameters = model.parameters
+    if (guard := options.guard) is not None:
+        guard.check_step(model.step, model.flaw)
+        if model.step >= run.training.steps:
+            parameters = checked(parameters, partial(guard.check_hash, flaw=model.flaw))
     about = describe(run, model.step) | dict(model.about)
-    size = save_model(path, run, model.parameters, about, merge=options.merge, dtype=options.dtype)
+    size = save_model(path, run, parameters, about, merge=options.merge, dtype=options.dtype)
     return export_facts(path, about, size)
 
 

@@ -110,6 +110,10 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             return team.agreement.root.hex(), model.learner.flat
         return f"after {self._averages} averages", model.learner.flat
 
+    def final_name(self) -> str | None:
+        """Without a recipe, each member keeps averaging a model of its own."""
+        return self._final_model() if self._peer is not None and self._peer.core.team else None
+
     async def _stepped(self, resources: Resources) -> None:
         if self._model is not None:
             await self._own.offer(

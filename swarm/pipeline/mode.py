@@ -26,7 +26,7 @@ from murmura.protocols.pipeline.performance import PERFORMANCE_SERVICE
 from murmura.protocols.pipeline.restart import INCOMPLETE
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.pipeline.term import shown
-from murmura.protocols.pipeline.view import Record, is_of_history
+from murmura.protocols.pipeline.view import Record, is_of_history, term_of_step
 from murmura.protocols.run.judging import background_of, loss_limits
 from murmura.protocols.staged_inference.calls import GENERATE_SERVICE
 from murmura.protocols.state_calls import STATE_SERVICE
@@ -364,7 +364,7 @@ class PipelineMode:
             role=f"stage {member.stage}" if member is not None else role,
             step=self._last.step if self._last is not None else None,
             steps=self._spec.steps,
-            finished=self._complete
+            finished=self._has_final_model
             and not (self._copies is not None and self._copies.is_finishing)
             and not (self._final.pending or self._score.pending or diverged),
             loss=self._last_step.loss if self._last_step is not None else None,
@@ -391,6 +391,9 @@ class PipelineMode:
                 )
             ),
         )
+
+    def final_name(self) -> str | None:
+        return f"term {term_of_step(self._last)}" if self._last is not None else None
 
     def detail(self) -> dict[str, Any]:
         rate = self._times.samples_per_second
@@ -448,7 +451,7 @@ class PipelineMode:
     def _waiting_for(self, ledger: Ledger) -> str | None:
         if self._divergence.halted and not ledger.leaving:
             return HALTED
-        if self._complete and not ledger.leaving:
+        if self._has_final_model and not ledger.leaving:
             is_copying = self._copies is not None and self._copies.is_finishing
             return "the final model to reach all members" if is_copying else _COMPLETE
         if ledger.held:
@@ -473,6 +476,11 @@ class PipelineMode:
         if why and self._copies is not None and self._lost_stages:
             return f"{why}; {_FORCE if ledger.lacks_majority else outlook(self._copies)}"
         return why
+
+    @property
+    def _has_final_model(self) -> bool:
+        """A host may vanish after the last step, before any member has a copy of its stage."""
+        return self._complete and (self._copies is None or self._copies.wait_s is None)
 
     @property
     def _start_problem(self) -> str:

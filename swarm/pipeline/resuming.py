@@ -18,8 +18,9 @@ from murmura.swarm.pipeline.copies.stored import as_state, complete_steps
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_stage
 from murmura.swarm.pipeline.recovery.restarting import FromDisk, offer_of, read_disk
 from murmura.swarm.pipeline.stage.parts import part_name
-from murmura.swarm.state.checkpoint import FOLDER, Checkpoint
-from murmura.swarm.state.copy_files import is_compact, scan_copies
+from murmura.swarm.state.checkpoint import Checkpoint
+from murmura.swarm.state.copy_files import is_compact
+from murmura.swarm.state.inventory import StoredRun, inventory_of
 
 
 class Resuming:
@@ -77,6 +78,9 @@ class Resuming:
         read = functools.partial(read_disk, me=context.me)
         run = RunID(context.run.origin.digest)
         found = await trio.to_thread.run_sync(read, context.folder, journal, run, verified)
+        if found is not None and (await self._inventory()).final is not None:
+            disk = dataclasses.replace(found.disk, has_finished=True)
+            found = dataclasses.replace(found, disk=disk)
         if found is None or self.stage is None:
             return found
         usable = (copy for copy in copies if leads_to(found.disk.newest, *copy.manifest.order))
@@ -93,8 +97,10 @@ class Resuming:
         context = self._context
         if not (self._spec.copies and context.checkpoints.enabled):
             return []
-        folder = context.folder / FOLDER
-        return await trio.to_thread.run_sync(scan_copies, folder, context.run.run_id)
+        return (await self._inventory()).copies
+
+    async def _inventory(self) -> StoredRun:
+        return await trio.to_thread.run_sync(inventory_of, self._context.folder, self._context.run)
 
     async def _load(self, checkpoint: Checkpoint) -> Mapping[str, Tensor] | None:
         if (tensors := await self._context.checkpoints.load(checkpoint, None)) is None:

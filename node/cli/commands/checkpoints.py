@@ -27,7 +27,7 @@ from murmura.node.run.disk import EARLIER, checkpoint_bytes, checkpoint_folders,
 from murmura.node.stored.catalogue import Entry, catalogue, choose
 from murmura.node.stored.export import export_abandoned, export_runs
 from murmura.node.stored.removal import reserved
-from murmura.node.stored.runs import StoredRun, stored_runs
+from murmura.node.stored.runs import stored_runs
 from murmura.protocols.run import StartSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import duration, shown
@@ -42,6 +42,7 @@ from murmura.swarm.state.checkpoint import (
     scan,
     verify,
 )
+from murmura.swarm.state.inventory import StoredRun
 from murmura.swarm.state.start import whole_starts
 
 

@@ -27,9 +27,10 @@ from murmura.node.cli.options import (
     run_option,
 )
 from murmura.node.cli.render import start_table
-from murmura.node.errors import NodeError
+from murmura.node.errors import ControlError, NodeError
 from murmura.node.export.destination import exported_run
 from murmura.node.export.hub import Repository
+from murmura.node.export.options import LESSER_MODEL
 from murmura.node.host.paths import Paths
 from murmura.node.results.opening import export_result, open_result
 from murmura.node.run.last_run import addressed_run
@@ -65,7 +66,12 @@ def _arguments(function: F) -> F:
     "--push", metavar="REPO", help="Upload to this Hugging Face Hub repository, in place of PATH."
 )
 @click.option("--public", is_flag=True, help="With --push: use a public repository.")
-@click.option("--force", is_flag=True, help="Replace the export of another run without asking.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Replace the export of another run or a more complete one, or write a model that differs"
+    " from the recorded final one.",
+)
 @click.option(
     "--checkpoint",
     is_flag=True,
@@ -125,8 +131,9 @@ def command(
     Llama or Qwen model becomes one file for llama.cpp, with any adapters merged, and a
     .Modelfile for ollama. Routed experts become a directory with the adapters and key of each.
 
-    A running node gathers stages or experts from its peers. If no node is running, the model is read
-    from the run's checkpoints, and the command fails if parts of it are on other machines.
+    A running node gathers stages or experts from its peers. If it cannot, or is paused or stopped,
+    the model is read from this node's disk, and the command fails if parts are on other machines.
+    The model of a finished run is verified against its recorded hash.
     """
     if best and consensus:
         raise click.UsageError("--best and --consensus cannot be combined")
@@ -149,12 +156,14 @@ def command(
     settings = node.settings()
     result = open_result(settings, print_note, folders)
     if path is None:
-        answer = _push(result, options, Repository(str(push).strip(), public), settings.paths)
+        answer = _push(
+            result, options, Repository(str(push).strip(), public), settings.paths, force=force
+        )
     else:
         if not force:
             _confirm_run(path, settings.paths)
             _confirm_replacing(path, settings.paths)
-        answer = export_result(result, path, options)
+        answer = _export(result, path, options, force=force)
     print_warnings(answer)
     start = answer.pop("start", None)
     if as_json:
@@ -170,14 +179,25 @@ def command(
             click.echo(start_table(start))
 
 
+def _export(result: Result, path: Path, options: dict[str, Any], *, force: bool) -> dict[str, Any]:
+    """Even with `force`, the verified model comes first."""
+    try:
+        return export_result(result, path, options)
+    except ControlError as error:
+        if not (force and error.code == LESSER_MODEL):
+            raise
+    print_note("warning: writing a model that is not the run's final one, because of --force")
+    return export_result(result, path, options | {"force": True})
+
+
 def _push(
-    result: Result, options: dict[str, Any], repository: Repository, paths: Paths
+    result: Result, options: dict[str, Any], repository: Repository, paths: Paths, *, force: bool
 ) -> dict[str, Any]:
     """Upload a fresh export, so that no file of the user's can be published with it."""
     repository.check()
     with snapshot_path(paths) as scratch:
         path = scratch.with_name("model.safetensors")
-        facts = export_result(result, path, options)
+        facts = _export(result, path, options, force=force)
         print_warnings(facts)
         message = f"Export step {facts['step']} of run {facts['run_id'][:8]}"
         url = repository.push(path if path.is_dir() else path.parent, message)

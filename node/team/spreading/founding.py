@@ -6,17 +6,19 @@ import logging
 import secrets
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 import trio
 
 from murmura.node.completion.service import Completion
 from murmura.node.errors import ConfigError, NodeError
 from murmura.node.host.logs import DISPLAY
+from murmura.node.modes import info_of
 from murmura.node.participation.crediting import ask_members
 from murmura.node.participation.participation import Participation
 from murmura.node.run.file import read_run_file
 from murmura.node.team.store import Queued, Teams
-from murmura.node.training.service import TrainingService
+from murmura.node.training.service import TrainingService, training_of
 from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.invite import RUN_KEY_BYTES
@@ -30,21 +32,27 @@ async def complete_run(participation: Participation) -> None:
     """Wait until the run is complete, and its model is stored here. Raises NodeError."""
     while (completion := participation.machine.services.find(Completion)) is None:  # noqa: ASYNC110
         await trio.sleep(1.0)  # services start in any order
-    await completion.wait(partial(_store_model, participation))
-
-
-async def _store_model(participation: Participation) -> None:
-    """Once the members have left, the parts of a divided model can no longer be gathered."""
     run = participation.run
-    training = participation.machine.services.find(TrainingService)
-    if training is None or not run.traits.has(Feature.SHARED_MODEL):
-        return
-    path = participation.membership.folder / (
-        "final" if run.model.directory else "final.safetensors"
-    )
+    config = participation.machine.config
+    can_export = config.train or (config.host and not info_of(run.mode).only_trainers_export)
+    if not run.traits.has(Feature.SHARED_MODEL):
+        await completion.wait()
+    elif not can_export:
+        await completion.wait()
+        log.warning("this node does not train, so only the members have the model of %s", run.name)
+    else:
+        name = "final" if run.model.directory else "final.safetensors"
+        path = participation.membership.folder / name
+        training = await training_of(participation)
+        training.expect_result(path)
+        await completion.wait(partial(_store_model, participation, training, path))
+
+
+async def _store_model(participation: Participation, training: TrainingService, path: Path) -> None:
+    """Once the members have left, the parts of a divided model can no longer be gathered."""
     await ask_members(participation)  # for the list of contributors
     try:
-        await training.export(path, {})
+        await training.collect(path)
     except NodeError as error:
         raise NodeError(f"the next run waits for this one's model: {error.reason}") from error
     log.info("final model: %s", path, extra=DISPLAY)

@@ -19,10 +19,11 @@ from murmura.protocols.validation import Validation
 from murmura.swarm.pipeline.copies.compact import expand
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_record
 from murmura.swarm.pipeline.stage.parts import part_name
-from murmura.swarm.state.best_files import BestPart, scan_best
-from murmura.swarm.state.checkpoint import FOLDER, Checkpoint, CheckpointRefusedError, scan
+from murmura.swarm.state.best_files import BestPart
+from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint
-from murmura.swarm.state.copy_files import is_compact, scan_copies
+from murmura.swarm.state.copy_files import is_compact
+from murmura.swarm.state.inventory import inventory_of
 
 log = logging.getLogger(__name__)
 
@@ -48,7 +49,7 @@ def stored_model_state(folder: Path, run: RunSpec) -> tuple[int, list[dict[str, 
 
 def best_stored(folder: Path, run: RunSpec, known: Validation) -> Validation:
     """Return `known`, unless the run's directory has a better model, from before this node joined."""
-    stages = Counter(part.validation for part in scan_best(folder / FOLDER, run.run_id)[0])
+    stages = Counter(part.validation for part in inventory_of(folder, run).best)
     whole = (found for found, count in stages.items() if count == pipeline_of(run).stages)
     return min((known, *whole), key=lambda validation: validation.loss)
 
@@ -57,13 +58,13 @@ def stored_best_stage(
     folder: Path, run: RunSpec, stage: int, best: Validation
 ) -> dict[str, Tensor] | None:
     """Return a stage's parameters in an evaluated model, if the run's directory has them."""
-    checkpoint = scan_best(folder / FOLDER, run.run_id)[0].get(BestPart(part_name(stage), best))
+    checkpoint = inventory_of(folder, run).best.get(BestPart(part_name(stage), best))
     return _first_intact(run, [checkpoint] if checkpoint else [], stage, best.step)
 
 
 def stored_stages(folder: Path, run: RunSpec) -> list[Checkpoint]:
     """List the checkpoints and copies that no rollback has superseded, the exact ones first."""
-    found = scan(folder / FOLDER, run.run_id)[0] + scan_copies(folder / FOLDER, run.run_id)
+    found = inventory_of(folder, run).states
     with suppress(OSError, SchemaError):
         if (record := last_record(folder / JOURNAL)) is not None:
             return [c for c in found if leads_to(record, *c.manifest.order)]

@@ -1,0 +1,89 @@
+"""Everything that a node has stored of a run's model. It reads only the disk, and no tensors.
+
+Resuming, exporting, amending, pruning and a team's queue all start from it, in any state of the node.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from murmura.protocols.ids import RunID
+from murmura.protocols.run import RunSpec
+from murmura.protocols.validation import ValidationHistory
+from murmura.swarm.state.abandoned import abandoned_checkpoints
+from murmura.swarm.state.best_files import BestPart, read_history, scan_best
+from murmura.swarm.state.checkpoint import FOLDER, WHOLE, Checkpoint, Refused, scan
+from murmura.swarm.state.copy_files import scan_copies
+from murmura.swarm.state.final import FinalRecord, read_final
+from murmura.swarm.state.start import parameters_file
+
+
+@dataclass(frozen=True, slots=True)
+class StartFile:
+    """The whole model from which an amendment or a recut starts (`swarm.state.portable`)."""
+
+    path: Path
+    step: int
+    sha256: str
+
+
+@dataclass(frozen=True, slots=True)
+class StoredRun:
+    """One run's directory."""
+
+    run_id: RunID
+    folder: Path
+    spec: RunSpec | None
+    checkpoints: list[Checkpoint]
+    refused: list[Refused]
+    best: dict[BestPart, Checkpoint]
+    best_refused: list[Refused]
+    history: ValidationHistory
+    abandoned: list[Checkpoint]
+    copies: list[Checkpoint] = field(default_factory=list)
+    """A pipeline member's copies of all stages."""
+    start: StartFile | None = None
+    final: FinalRecord | None = None
+    """None in a run that is unfinished, or that an earlier release has finished."""
+
+    @property
+    def states(self) -> list[Checkpoint]:
+        """The checkpoints and copies from which parts can resume, the exact ones first."""
+        return [*self.checkpoints, *self.copies]
+
+    @property
+    def has_weights(self) -> bool:
+        return bool(self.states or self.best or self.start)
+
+
+def inventory_of(folder: Path, run: RunSpec) -> StoredRun:
+    """List a run's directory. Blocks."""
+    return read_inventory(folder, run.run_id, run)
+
+
+def read_inventory(folder: Path, run_id: RunID, run: RunSpec | None) -> StoredRun:
+    """Like `inventory_of`, also for a directory whose run file is unreadable."""
+    found, refused = scan(folder / FOLDER, run_id)
+    whole, odd = scan(folder / WHOLE, run_id)
+    best, best_refused = scan_best(folder / FOLDER, run_id)
+    return StoredRun(
+        run_id,
+        folder,
+        run,
+        checkpoints=found + whole,
+        refused=refused + odd,
+        best=best,
+        best_refused=best_refused,
+        history=read_history(folder / FOLDER),
+        abandoned=abandoned_checkpoints(folder, run_id),
+        copies=scan_copies(folder / FOLDER, run_id),
+        start=_start_file(folder, run) if run else None,
+        final=read_final(folder, run) if run else None,
+    )
+
+
+def _start_file(folder: Path, run: RunSpec) -> StartFile | None:
+    if run.start is None or not (path := parameters_file(folder, run.start.sha256)).is_file():
+        return None
+    return StartFile(path, run.start.step, run.start.sha256)
