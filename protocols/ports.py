@@ -116,6 +116,7 @@ class Host(Protocol):
         """Run `handler` for every stream peers open on `protocol`, until the Host closes.
 
         Stays in force across restarts of the transport. The stream is closed when the handler returns or raises.
+        A second call for a protocol replaces its handler.
         """
         ...
 

@@ -339,11 +339,15 @@ class P2pdHost:
             raise PeerUnreachableError(peer, str(error)) from error
 
     async def serve(self, protocol: str, handler: StreamHandler) -> None:
-        """Serve a protocol. Returns at once while p2pd restarts: the handler is registered when it is back."""
+        """Serve a protocol. Returns at once while p2pd restarts: the handler is registered when it is back.
+
+        A service that is restarted replaces its handler. p2pd would refuse a second registration.
+        """
+        is_registered = protocol in self._inbound.handlers
         self._inbound.handlers[protocol] = handler
-        if self._up.is_set():
+        if self._up.is_set() and not is_registered:
             # If p2pd dies now, the restart registers the handler.
-            with suppress(P2pdGoneError):
+            with suppress(P2pdGoneError), trio.CancelScope(shield=True):
                 await self._client.register_handler(protocol, self._options.streams_path)
 
     async def publish(self, topic: str, data: bytes) -> None:

@@ -53,6 +53,17 @@ class HostContract:
 
         self.run(check)
 
+    def test_a_restarted_service_replaces_its_handler(self) -> None:
+        async def check(a: Host, b: Host) -> None:
+            await b.serve(PROTOCOL, lambda stream: stream.send_all(b"1"))
+            await b.serve(PROTOCOL, lambda stream: stream.send_all(b"2"))
+            await connect(a, b)
+            stream = await a.open_stream(b.peer_id, PROTOCOL)
+            assert await stream.receive_some(1) == b"2"
+            await stream.aclose()
+
+        self.run(check)
+
     def test_after_disconnecting_neither_lists_the_other(self) -> None:
         async def check(a: Host, b: Host) -> None:
             await connect(a, b)
