@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, runtime_checkable
 
@@ -99,6 +99,15 @@ class Supervised:
     up: bool = False
     restarts: int = 0
     last_error: str = ""
+    tasks: trio.Nursery | None = None
+    """The tasks of its latest start. An error in any of them restarts the service."""
+    training: Trains | None = field(init=False)
+    computing: Computes | None = field(init=False)
+    """The service, if it has that interface. Testing for one is too slow for every status."""
+
+    def __post_init__(self) -> None:
+        self.training = self.service if isinstance(self.service, Trains) else None
+        self.computing = self.service if isinstance(self.service, Computes) else None
 
     def status(self) -> dict[str, Any]:
         """The service's own status with what the supervisor knows."""
@@ -125,6 +134,13 @@ class ServiceGroup:
         """Return the supervised service of this class, if there is one."""
         return next((m.service for m in self._members if isinstance(m.service, kind)), None)
 
+    @property
+    def training(self) -> Trains | None:
+        return next((member.training for member in self._members if member.training), None)
+
+    def activities(self) -> list[Activity]:
+        return [each for m in self._members if m.computing for each in m.computing.activities()]
+
     def described_peers(self) -> dict[str, dict[str, Any]]:
         """Merge the `members` lists of the services' statuses by `peer_id`."""
         merged: dict[str, dict[str, Any]] = {}
@@ -143,6 +159,7 @@ class ServiceGroup:
             began_s = trio.current_time()
             try:
                 async with trio.open_nursery() as nursery:
+                    member.tasks = nursery
                     await nursery.start(service.run)
                     member.up = True
             except* (

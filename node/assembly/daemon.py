@@ -13,7 +13,7 @@ import logging
 import os
 import random
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from typing import Any, Final, NoReturn, TypeAlias
@@ -52,6 +52,7 @@ from murmura.node.team.spreading.service import TeamService
 from murmura.node.training.building import build_services
 from murmura.node.training.restart import wait_until_stored
 from murmura.node.training.starter import BuildServices, TrainingStarter
+from murmura.protocols.ids import RunID
 from murmura.swarm.system.calls import be_nice
 from murmura.swarm.system.readings import process_age_s
 from murmura.swarm.system.tether import end_tethered
@@ -79,24 +80,43 @@ def run_daemon(effective: Effective, *, new_epoch: bool = False, job: Job | None
         logs.set_up(level=config.log_level, style=config.log_format)
     be_nice(config.nice)
     cap_library_threads(config.compute_threads)
+    restarting = run_once(effective, trio.run, new_epoch=new_epoch, job=job, has_log=interactive)
+    if restarting is not None:
+        os.environ[RESTARTED] = str(restarting)
+        _start_again()
+
+
+def run_once(
+    effective: Effective,
+    run_loop: Callable[[Callable[..., Awaitable[bool]]], bool],
+    *,
+    new_epoch: bool,
+    job: Job | None,
+    has_log: bool = False,
+) -> RunID | None:
+    """Run a node until it stops. Return its run if it is to start again. Raises NodeError.
+
+    Args:
+      run_loop: runs `serve` in an event loop, and may pass it further keywords.
+      has_log: also log to a file in the state directory.
+    """
     with prepared(effective, new_epoch=new_epoch) as startup:
-        if interactive:  # only now does this node own the state directory
+        if has_log:  # only now does this node own the state directory
             logs.add_file(effective.paths.log)
             log.info("log file: %s", effective.paths.log, extra=logs.DISPLAY)
         _make_last_run(effective, startup.membership)
         if flags := restored_flags(effective):
             log.info("resuming with the flags of the last start: %s", flags, extra=logs.DISPLAY)
         try:
-            pauses = trio.run(partial(serve, job=job), startup)
+            starts_again = run_loop(partial(serve, startup, job=job))
         except BaseExceptionGroup as group:
             raise what_a_person_can_fix(group) from group
-        if pauses:
+        if starts_again:
             mark_restart(startup.membership.folder)
-    if pauses:
-        os.environ[RESTARTED] = str(startup.membership.run_id)
-        _start_again()
+            return startup.membership.run_id
     if job is not None:
         job.require_done()
+    return None
 
 
 def _make_last_run(effective: Effective, membership: Membership) -> None:
@@ -125,12 +145,16 @@ async def _confirm_join_by_training(participation: Participation) -> None:
         await trio.sleep(1.0)
 
 
+def restart_arguments(arguments: Sequence[str]) -> list[str]:
+    """Return a command line without the flags that apply to one start only."""
+    return [word for word in arguments if word not in _OF_ONE_START]
+
+
 def _start_again() -> NoReturn:
-    """Re-execute the original command line, without the flags that apply to one start only."""
+    """Re-execute the original command line."""
     logs.flush_all()
-    arguments = [word for word in sys.orig_argv[1:] if word not in _OF_ONE_START]
     end_tethered()
-    os.execv(sys.executable, [sys.orig_argv[0], *arguments])
+    os.execv(sys.executable, restart_arguments(sys.orig_argv))
 
 
 async def serve(
@@ -141,6 +165,9 @@ async def serve(
     supervisor: Supervisor | None = None,
     opened: Callable[[Participation], None] | None = None,
     job: Job | None = None,
+    signals: Callable[..., Awaitable[None]] = watch_signals,
+    assembled: Callable[[Participation], None] = lambda participation: None,
+    rng: random.Random | None = None,
 ) -> bool:
     """Run the node from startup to shutdown. Return True if it stopped only to pause.
 
@@ -149,8 +176,12 @@ async def serve(
       connect: opens the transport and the DHT; tests pass in-memory ones.
       build_services: called in a thread once the run is known; it may load torch.
       job: what to do at the end of the run.
+      signals: turns signals into requests to stop.
+      assembled: called with the node before any service starts. Unlike `opened`, it changes nothing.
+      rng: for jitter only, never for values that peers must agree on.
     """
     supervisor = supervisor or Supervisor()
+    rng = rng or random.Random()
     config = startup.effective.config
     paths = startup.effective.paths
     lifecycle = NodeLifecycle(
@@ -162,9 +193,8 @@ async def serve(
     participation: Participation | None = None
     async with trio.open_nursery() as infrastructure:
         if opened is None:
-            await infrastructure.start(watch_signals, lifecycle, config.drain_s, overtime.wait)
+            await infrastructure.start(signals, lifecycle, config.drain_s, overtime.wait)
         infrastructure.start_soon(_cancel_when_leaving, lifecycle, infrastructure.cancel_scope)
-        rng = random.Random()  # jitter only, never for values that peers must agree on
         async with (
             listen(paths.socket) as listener,
             connect(config, paths, startup.identity, rng) as network,
@@ -172,6 +202,7 @@ async def serve(
             participation = assemble(startup, lifecycle, network, rng)
             machine = participation.machine
             machine.overtime = overtime
+            assembled(participation)
             punching = Punching(machine, participation.caller)
             await serve_public(participation, punching)
             await machine.relay.start()

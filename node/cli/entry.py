@@ -145,10 +145,12 @@ def murmura() -> None:
     """Decentralized, fault-tolerant training of neural networks over the internet."""
 
 
-def run(arguments: Sequence[str]) -> int:
-    """Run one command line and return its exit code."""
+def run(arguments: Sequence[str], launcher: object = None) -> int:
+    """Run one command line and return its exit code. For `launcher`, see `commands.run.Launcher`."""
     try:
-        result: Any = murmura.main(list(arguments), prog_name="murmura", standalone_mode=False)
+        result: Any = murmura.main(
+            list(arguments), prog_name="murmura", standalone_mode=False, obj=launcher
+        )
     except click.UsageError as error:
         error.show()
         return exit_codes.USAGE

@@ -23,7 +23,7 @@ from murmura.node.lifecycle.state import NodeLifecycle
 from murmura.node.machine.network import Network
 from murmura.node.p2pd.relay import Relay
 from murmura.node.security.banning import Banning
-from murmura.node.services import Computes, ServiceGroup
+from murmura.node.services import ServiceGroup
 from murmura.protocols.duplicate import Start
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID, RunID
@@ -32,7 +32,7 @@ from murmura.protocols.reach import Reach, Way
 from murmura.protocols.replies import Hello
 from murmura.swarm.calls import Caller, Guard, Rates
 from murmura.swarm.calls.pauses import CallPauses
-from murmura.swarm.hosting.progress import Activity, TaskProgress
+from murmura.swarm.hosting.progress import TaskProgress
 
 _LONG_TASK_S: Final = 2.0
 
@@ -141,13 +141,9 @@ class Machine:
 
     def stalled_seconds(self) -> float:
         """Return the longest time that a running compute task has gone without progress."""
-        return max((each.stalled_seconds() for each in self._activities()), default=0.0)
+        return max((each.stalled_seconds() for each in self.services.activities()), default=0.0)
 
     def long_task(self) -> TaskProgress | None:
         """Return the position of a step or evaluation that takes long enough to be worth showing."""
-        tasks = (each.progress for each in self._activities())
+        tasks = (each.progress for each in self.services.activities())
         return next((task for task in tasks if task and task.seconds >= _LONG_TASK_S), None)
-
-    def _activities(self) -> list[Activity]:
-        services = (member.service for member in self.services.members)
-        return [each for s in services if isinstance(s, Computes) for each in s.activities()]

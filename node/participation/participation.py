@@ -74,8 +74,7 @@ class Participation:
     @property
     def training(self) -> Trains | None:
         """The service that trains or helps, once it exists. It may be restarting."""
-        services = (member.service for member in self.machine.services.members)
-        return next((service for service in services if isinstance(service, Trains)), None)
+        return self.machine.services.training
 
     def progress(self) -> Progress:
         """The training progress; empty before training starts."""

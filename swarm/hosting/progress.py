@@ -53,13 +53,13 @@ class TaskProgress:
 class Activity:
     """What one compute thread is doing. Written by it and by autograd's threads, read by the event loop."""
 
-    def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
+    def __init__(self, clock: Callable[[], float] | None = None) -> None:
         self.interrupt_after_s = math.inf
         """A task that has run this long ends at its next layer."""
         self.at_each_layer: Callable[[], object] | None = None
         self.allowed_s = 0.0
         """Time without progress that does not count as a stall."""
-        self._clock = clock
+        self._clock = clock or time.perf_counter
         self._began_s: float | None = None
         self._advanced_s = 0.0
         self._modules = 0

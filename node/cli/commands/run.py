@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
@@ -157,6 +157,24 @@ def _flags(listed: Collection[str], function: Callable[..., Any]) -> Callable[..
                 help=text + (" Repeatable." if kind is tuple else "") + _default_note(key),
             )(function)
     return function
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Launcher:
+    """The process in which the daemon runs. A simulation passes its own to `entry.run`."""
+
+    environ: Mapping[str, str]
+    launch: Callable[..., None]
+    """Takes the arguments of `run_daemon`."""
+
+
+def _launch(effective: Effective, **options: Any) -> None:
+    from murmura.node.assembly.daemon import run_daemon
+    from murmura.node.host.gpu_memory import gpu_memory_bytes
+
+    gpu_memory_bytes(effective.config.device)  # cached for the event loop
+    run_daemon(effective, **options)
+    _exit_now()
 
 
 def _exit_now() -> NoReturn:
@@ -364,7 +382,8 @@ def command(
 
         config = dataclasses.replace(effective.config, model=model_on_disk(effective.config.model))
         effective = dataclasses.replace(effective, config=config)
-    is_restart = os.environ.get(RESTARTED, "") == str(last_run_of(effective.paths))
+    launcher = click.get_current_context().find_object(Launcher) or Launcher(os.environ, _launch)
+    is_restart = launcher.environ.get(RESTARTED, "") == str(last_run_of(effective.paths))
     if is_restart:  # the files may have changed since the first start
         effective = _with(effective, run="", join="", data=given.get("data", ""))
         text = ""
@@ -388,12 +407,7 @@ def command(
         check_starting_options(effective, choice, [flag for flag in starting if starting[flag]])
         if not yes:
             confirm_data(effective, choice, has_text=bool(text), names_settings=bool(config_file))
-    from murmura.node.assembly.daemon import run_daemon
-    from murmura.node.host.gpu_memory import gpu_memory_bytes
-
-    gpu_memory_bytes(effective.config.device)  # cached for the event loop
-    run_daemon(effective, new_epoch=new_epoch, job=job)
-    _exit_now()
+    launcher.launch(effective, new_epoch=new_epoch, job=job)
 
 
 command.help = inspect.cleandoc(command.help or "")
