@@ -18,7 +18,7 @@ _real_usage: Final = shutil.disk_usage
 class Disks:
     """A write to a full disk fails when it is flushed, as with delayed allocation.
 
-    No kill falls inside a write, so nothing needs to reach the real disk.
+    No power cut is simulated, so nothing needs to reach the real disk.
     """
 
     def __init__(self) -> None:

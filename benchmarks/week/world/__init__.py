@@ -1,0 +1,1 @@
+"""Whole daemons and their commands on simulated machines, reproducibly and in virtual time."""

@@ -1,0 +1,32 @@
+"""Every service of a real daemon recovers from a crash."""
+
+import pytest
+import trio
+
+from benchmarks.week.kinds import KINDS, Run
+from benchmarks.week.world.relay import Relay
+from benchmarks.week.world.world import play
+from murmura.node.modes import MODES
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("mode", sorted(MODES))
+def test_a_run_finishes_after_each_service_has_crashed(mode):
+    async def scenario(world):
+        token = Relay(world.internet).token.to_text()
+        nodes = await Run(world, KINDS[mode]).start(a=f"--relay-token {token}", b="", c="")
+        owner = nodes[0]
+        await world.until(lambda: owner.step >= 2)
+        services = owner.services()
+        assert {mode, "relay", "team"} <= set(services)
+        for name in services:
+            owner.crash(name)
+            await trio.sleep(2)
+        await world.until(lambda: all(node.progress.finished for node in nodes))
+        status = owner.status()
+        assert status["unhealthy_reasons"] == []
+        restarts = {name: status["services"][name]["restarts"] for name in services}
+        assert restarts == dict.fromkeys(services, 1)
+
+    play(scenario)
