@@ -23,9 +23,6 @@ import torch
 import trio
 from safetensors.torch import load_file
 
-from benchmarks.week.runs import setting_of
-from benchmarks.week.volunteer import Volunteer
-from benchmarks.week.week import in_world
 from murmura.node.control.local import LocalNode
 from murmura.node.host.identity import Identity
 from murmura.protocols.collective.recipe import Cost
@@ -33,6 +30,15 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from tests.node.script import test_attach
 from tests.node.script.scripts import play
 from tests.swarm.data.corpus.runs import edited
+
+try:
+    from tests.swarm.bare_modes.runs import setting_of
+    from tests.swarm.bare_modes.volunteer import Volunteer, in_world
+except ModuleNotFoundError:  # this file also runs in COMMIT, which may be from before 0.9
+    from benchmarks.week.runs import setting_of
+    from benchmarks.week.volunteer import Volunteer
+
+    from benchmarks.week.week import in_world
 
 ROOT = Path(__file__).resolve().parents[1]
 TABLES = {

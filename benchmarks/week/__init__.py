@@ -1,1 +1,1 @@
-"""A volunteers' week: seeded stops, kills, returns, partitions and amendments, in virtual time."""
+"""A volunteers' week: seeded pairs of events that happen to real daemons, in virtual time."""

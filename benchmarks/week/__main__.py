@@ -1,28 +1,30 @@
 """Play seeded weeks of volunteers who come and go, and check that no work is lost or stalls.
 
-The product's collective, routed and gossip modes, shards, checkpoints and amendment store run in one
-process per week, with simulated machines, disks, links and DHT.
+The real daemon and its commands run in every mode, on simulated machines, disks, links and DHT.
 Prints JSON on stdout, and exits with 1 if an invariant is broken.
 """
 
 from __future__ import annotations
 
 import argparse
-import functools
 import json
-import logging
 import os
 import sys
-import tempfile
 import time
 from collections import Counter
+from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from pathlib import Path
+from typing import Any
 
-import trio
+if __name__ == "__main__" and sys.flags.hash_randomization:  # sets must have the same order
+    os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
 
-from benchmarks.week.observer import FAILURES, Findings
-from benchmarks.week.seeds import play, with_teams
+from benchmarks.week.findings import FAILURES, Findings
+from benchmarks.week.plans import MODES, plan_of
+from benchmarks.week.week import play_week
+from benchmarks.week.world.world import load_modules
 from murmura.node.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
 
@@ -30,66 +32,69 @@ from murmura.swarm.system.calls import usable_cores
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.week", description=__doc__)
     parser.add_argument("--json", action="store_true", help="print only JSON, without progress")
-    parser.add_argument("--seeds", type=int, default=200, help="and a team and lent seats per 11")
+    parser.add_argument("--seeds", type=int, default=100, help="the modes take turns")
     parser.add_argument("--first", type=int, default=1000, help="the first seed")
+    parser.add_argument("--only", type=int, nargs="+", metavar="SEED", help="in place of a range")
+    parser.add_argument("--mode", choices=MODES, nargs="+", default=MODES, help="skip the others")
     parser.add_argument("--replay", type=int, metavar="SEED", help="show one week and its logs")
+    parser.add_argument("--logs", type=Path, metavar="DIR", help="write each week's log there")
     parser.add_argument("--jobs", type=int, default=usable_cores())
     options = parser.parse_args()
-    if options.replay is not None:
-        return _replay(options.replay)
+    if (seed := options.replay) is not None:
+        failures = play_week(plan_of(seed), seed).failures
+        print(json.dumps({"seed": seed, "failures": list(failures.items())}))
+        return 1 if failures else 0
+    if options.logs:
+        options.logs.mkdir(parents=True, exist_ok=True)
+    seeds = options.only or range(options.first, options.first + options.seeds)
+    chosen = [seed for seed in seeds if _mode_of(seed) in options.mode]
+    result = _play_all(chosen, options.jobs, options.logs, is_quiet=options.json)
+    print(json.dumps(result | processor()))
+    return 1 if result["failed_seeds"] else 0
+
+
+def _play_all(
+    seeds: Sequence[int], jobs: int, logs: Path | None, *, is_quiet: bool
+) -> dict[str, Any]:
     started_s = time.monotonic()
-    seeds = range(options.first, options.first + options.seeds)
-    played = with_teams(seeds)
     failures = Counter[str]()
     counts = Counter[str]()
     failed = {}
-    with tempfile.TemporaryDirectory() as files, ProcessPoolExecutor(options.jobs) as pool:
-        weeks = pool.map(functools.partial(_play_quietly, Path(files)), played)
-        for seed, findings in zip(played, weeks, strict=True):
-            failures.update(kind for kind, _ in findings.failures)
+    load_modules()
+    with ProcessPoolExecutor(jobs) as pool:
+        for seed, findings in zip(seeds, pool.map(partial(_play, logs), seeds), strict=True):
+            failures.update(findings.failures.keys())
             counts += findings.counts
             if findings.failures:
-                failed[seed] = [": ".join(failure) for failure in findings.failures]
-            if not options.json:
-                print(f"seed {seed}:", *failed.get(seed, ["ok"]), file=sys.stderr)
-    result = {
+                failed[seed] = [": ".join(failure) for failure in findings.failures.items()]
+            if not is_quiet:
+                plan = plan_of(seed)
+                title = f"{time.monotonic() - started_s:.0f} s, seed {seed} ({plan.kind}; {plan.setup}):"
+                print(title, *failed.get(seed, ["ok"]), file=sys.stderr)
+    modes = Counter(map(_mode_of, seeds))
+    return {
         "seeds": len(seeds),
-        "team_seeds": (len(played) - len(seeds)) // 2,
-        "seat_seeds": (len(played) - len(seeds)) // 2,
+        "seeds_per_mode": min(modes[mode] for mode in MODES),
+        "team_seeds": modes["gossip"],
+        "seat_seeds": sum(plan_of(seed).kind.endswith("seats") for seed in seeds),
         **{kind: failures[kind] for kind in FAILURES},
         "events": dict(sorted(counts.items())),
         "failed_seeds": failed,
         "seconds": round(time.monotonic() - started_s, 1),
     }
-    print(json.dumps(result | processor()))
-    return 1 if failed else 0
 
 
-def _play_quietly(files: Path, seed: int) -> Findings:
-    """A week in which a peer crashes has not finished."""
-    logging.disable()
-    own = files / str(os.getpid())
-    own.mkdir(exist_ok=True)
+def _mode_of(seed: int) -> str:
+    return MODES[seed % len(MODES)]
+
+
+def _play(logs: Path | None, seed: int) -> Findings:
+    """A week whose simulation crashes has not finished."""
     try:
-        return play(seed, own)
-    except Exception as error:  # noqa: BLE001 - the other seeds still count
-        while isinstance(error, ExceptionGroup):
-            error = error.exceptions[0]
-        return Findings([("unfinished", repr(error))])
-
-
-def _replay(seed: int) -> int:
-    class VirtualTime(logging.Formatter):
-        def format(self, record: logging.LogRecord) -> str:
-            return f"{trio.current_time():9.1f} {record.getMessage()}"
-
-    handler = logging.StreamHandler()
-    handler.setFormatter(VirtualTime())
-    logging.basicConfig(level=logging.INFO, handlers=[handler])
-    with tempfile.TemporaryDirectory() as files:
-        findings = play(seed, Path(files))
-    print(json.dumps({"seed": seed, "failures": findings.failures}))
-    return 1 if findings.failures else 0
+        with open(logs / f"{seed}.log" if logs else os.devnull, "wb") as file:
+            return play_week(plan_of(seed), seed, log_to=file.fileno())
+    except (AssertionError, EOFError) as error:
+        return Findings({"unfinished": repr(error)[-600:]})
 
 
 if __name__ == "__main__":

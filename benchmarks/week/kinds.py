@@ -35,7 +35,7 @@ class Kind:
     """See `Node`. With it, three members need about two minutes for the run."""
     has_far_members: bool = False
     speeds: tuple[float, ...] = (1.0, 1.4, 0.7)
-    """Of the members, in turn."""
+    """Of the members, in turn. Those after the third join late."""
 
     def with_keys(self, keys: Mapping[str, object]) -> Kind:
         return replace(self, keys={**self.keys, **keys})
@@ -93,7 +93,7 @@ KINDS: Final = {
     "collective, standby": replace(_SHARED, has_far_members=True),
     "collective, reserve": _SHARED.with_keys({"collective.group_max": 2}),
     "collective, seats": replace(
-        _SHARED.with_keys({"collective.group_max": 3, **_steps(160)}), speeds=(1, 1, 1, 2.5, 2.5)
+        _SHARED.with_keys({"collective.group_max": 3, **_steps(128)}), speeds=(1, 1, 1, 2.5)
     ),
     "collective, lion": _SHARED.with_keys(
         {"collective.method": '"lion"', "collective.aggregate": '"mean"'}
@@ -141,6 +141,8 @@ KINDS: Final = {
         layer_s=3.0,
     ),
 }
+NEXT_KIND: Final = _SHARED.with_keys({**_steps(4), "training.batch": 2})
+"""The second run of a team."""
 
 
 class Run:
@@ -181,11 +183,11 @@ class Run:
 
     async def found(self, owner: Node, flags: str = "") -> None:
         await self.write(owner)
-        self._start(owner, f"--run {self.file} --private {flags}")
+        self.start_node(owner, f"--run {self.file} --private {flags}")
 
     async def join(self, node: Node, member: Node, flags: str = "") -> None:
         """Join with an invite from a member that is running."""
-        self._start(node, f"--join {await member.invite()} {flags}")
+        self.start_node(node, f"--join {await member.invite()} {flags}")
 
     async def start(self, **flags: str) -> list[Node]:
         """Start the nodes with these names and flags. The first one founds the run."""
@@ -195,7 +197,7 @@ class Run:
             await self.join(node, owner, flags[node.name])
         return [owner, *others]
 
-    def _start(self, node: Node, line: str) -> None:
+    def start_node(self, node: Node, line: str) -> None:
         kind = self.kind
         number = self._number(node)
         node.layer_s = kind.layer_s / kind.speeds[number % len(kind.speeds)]

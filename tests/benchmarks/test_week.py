@@ -1,69 +1,100 @@
-"""A few of the weeks that `python -m benchmarks.week` plays, and those that failed once."""
+"""The week covers every mode and command, and a few of its seeds pass."""
 
+import json
 import os
 import re
 import subprocess
 import sys
 
+import click
 import pytest
 
-from benchmarks.week.runs import KINDS
-from benchmarks.week.seeds import FIRST_SEAT_SEED, FIRST_TEAM_SEED, play
-from benchmarks.week.week import play_collective
+from benchmarks.week.events.table import EVENTS
+from benchmarks.week.group import SETUPS
+from benchmarks.week.kinds import KINDS
+from benchmarks.week.plans import plan_of
+from murmura.node.cli.entry import murmura
+from murmura.node.modes import MODES
 from tests.node.processes import REPOSITORY
 
-QUICK = (1, 3)
-REGRESSIONS = (11, 52, 1087)
-WITH_MISHAPS = {
-    0: "arrivals_while_all_are_away",
-    1: "full_disks",
-    4: "kills_in_exchanges",
-    6: "full_disks",
-    20: "missing_shards",
-    31: "deleted_caches",
-    FIRST_TEAM_SEED + 5: "full_disks",  # a member that could not train did not offer its model
-    FIRST_TEAM_SEED + 107: "kills",  # a member that waited for a shard did not save its last steps
-    FIRST_SEAT_SEED: "seat_changes",
-    FIRST_SEAT_SEED + 1: "seat_changes",
+DEFAULT_PLANS = [plan_of(seed) for seed in range(1000, 1100)]
+LEAVES_RUNS_UNCHANGED = {
+    *("bans", "bench", "chat", "connect", "demo", "doctor", "eval", "export", "generate", "help"),
+    *("id", "invite", "new", "owner", "peers", "plan", "relay", "serve", "status", "top"),
+    *("checkpoints export", "checkpoints list", "checkpoints verify", "team list", "version"),
+    *("config check", "config data", "config show"),
+    *("service install", "service logs", "service uninstall"),
 }
+MODIFIERS = {
+    "config",
+    "context",
+    "force",
+    "json",
+    "key",
+    "run",
+    "runtime-dir",
+    "stages",
+    "state-dir",
+}
+"""The options of `amend` that are no amendments themselves."""
 
 
-@pytest.fixture(scope="module")
-def files(tmp_path_factory):
-    return tmp_path_factory.mktemp("texts")
+def commands():
+    context = click.Context(murmura)
+    for name in murmura.list_commands(context):
+        command = murmura.get_command(context, name)
+        if isinstance(command, click.Group):
+            yield from (f"{name} {each}" for each in command.commands)
+        elif name == "amend":
+            flags = (option.opts[0] for option in command.params)
+            yield from (f"amend {flag}" for flag in flags if flag[2:] not in MODIFIERS)
+        else:
+            yield name
 
 
-@pytest.mark.parametrize(
-    "seed", [*QUICK, *(pytest.param(seed, marks=pytest.mark.slow) for seed in REGRESSIONS)]
-)
-def test_no_work_is_lost_silently_and_all_end_with_one_model(files, seed):
-    findings = play_collective(KINDS[seed % len(KINDS)], seed, files, mishaps=0)
-    assert not findings.failures
-    assert findings.counts["adoptions"]
+def drawn(plans):
+    pairs = [pair for plan in plans for pair in (*plan.in_training, *plan.after_the_end)]
+    return {name for pair in pairs for name in (pair.first, pair.second)}
+
+
+def week(*arguments):
+    command = [sys.executable, "-m", "benchmarks.week", *map(str, arguments)]
+    environ = {name: value for name, value in os.environ.items() if name != "PYTHONHASHSEED"}
+    return subprocess.run(command, cwd=REPOSITORY, env=environ, capture_output=True, text=True)
+
+
+def test_every_command_that_changes_a_run_has_an_event():
+    played = {command for name in drawn(DEFAULT_PLANS) for command in EVENTS[name].commands}
+    assert set(commands()) - played == LEAVES_RUNS_UNCHANGED
+
+
+def test_the_default_seeds_draw_every_event_and_kind():
+    assert drawn(DEFAULT_PLANS) == set(EVENTS)
+    assert {plan.kind for plan in DEFAULT_PLANS} == set(KINDS)
+
+
+@pytest.mark.parametrize("mode", sorted(MODES))
+def test_every_mode_meets_every_setup_and_ordinary_event(mode):
+    plans = [plan for plan in DEFAULT_PLANS if KINDS[plan.kind].mode == mode]
+    ordinary = "stop kill sleep partition pause leave return full_disk service_crash extend"
+    assert {plan.setup for plan in plans} == set(SETUPS)
+    assert drawn(plans) >= set(ordinary.split())
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("seed", "mishap"), WITH_MISHAPS.items())
-def test_a_mishap_neither_loses_work_nor_stalls_the_run(files, seed, mishap):
-    findings = play(seed, files)
-    assert not findings.failures, f"python -m benchmarks.week --replay {seed}"
-    assert findings.counts[mishap]
+@pytest.mark.guard
+def test_two_seeds_of_each_mode_break_no_invariant():
+    done = week("--json", "--jobs", 1, "--first", 1000, "--seeds", 10)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert json.loads(done.stdout)["seeds_per_mode"] == 2
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, 7, 10], ids=["own data", "sharded", "routed"])
+@pytest.mark.parametrize("seed", range(1005, 1010))
 def test_a_seed_gives_the_same_week_in_every_process(seed):
-    def log(hash_seed):
-        output = subprocess.check_output(
-            [sys.executable, "-m", "benchmarks.week", "--replay", str(seed)],
-            cwd=REPOSITORY,
-            env=os.environ | {"PYTHONHASHSEED": hash_seed},
-            stderr=subprocess.STDOUT,
-            text=True,
-        )
-        # This one duration is real time.
-        return re.sub(r"(rehearsal prepared: .*) seconds=.*", r"\1", output).splitlines()
+    def log():
+        return re.sub(r"memory_mb=\d+", "", week("--replay", seed).stderr).splitlines()
 
-    first = log("1")
-    assert len(first) > 50
-    assert first == log("2")
+    first = log()
+    assert len(first) > 100
+    assert first == log()

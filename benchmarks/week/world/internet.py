@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import logging
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -28,6 +29,8 @@ from murmura.protocols.records import Statement
 from tests.fakes.directory import MemoryDht, MemoryDirectory
 from tests.fakes.host import MemoryHost, MemoryNetwork
 
+log = logging.getLogger(__name__)
+
 DELAY_S: Final = 0.03
 _TIMEOUT_S: Final = 30.0
 """A connection over a cut link is reset after this long."""
@@ -52,6 +55,8 @@ class Internet:
 
     def partition(self, *names: str) -> None:
         """Cut these machines off from the others. Without names, end the partition."""
+        if names:
+            log.info("cut off: %s", " ".join(names))
         self.apart = frozenset(names)
         self.update_links()
 

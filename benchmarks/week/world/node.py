@@ -27,6 +27,7 @@ from murmura.node.monitoring.status import build_status
 from murmura.node.participation.participation import Participation
 from murmura.node.run.last_run import RESTARTED
 from murmura.protocols.ids import PeerID
+from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import Progress
 
 log = logging.getLogger(__name__)
@@ -74,6 +75,20 @@ class Node:
     @property
     def is_asleep(self) -> bool:
         return self.daemon is not None and self.daemon.is_suspended and self.daemon.code is None
+
+    @property
+    def is_paused(self) -> bool:
+        return bool(self.participation and self.participation.machine.pausing.status()["paused"])
+
+    @property
+    def run(self) -> RunSpec | None:
+        """While it is running and knows its run."""
+        return self.participation.membership.spec if self.participation else None
+
+    @property
+    def mode(self) -> Any:
+        """Its `Mode`, or None."""
+        return getattr(self.participation and self.participation.training, "_mode", None)
 
     @property
     def progress(self) -> Progress:
@@ -164,6 +179,7 @@ class Node:
         async def fail() -> None:
             raise InjectedError(service)
 
+        log.info("the service %s of %s crashes", service, self)
         assert self.participation is not None
         for member in self.participation.machine.services.members:
             if member.service.name == service and member.up and member.tasks:

@@ -30,8 +30,8 @@ import trio.testing
 from benchmarks.week.world import processes, threads
 
 T = TypeVar("T")
-START_UNIX_S: Final = 1_801_439_400.0
-"""Ten minutes before the end of a month, in UTC, so that traffic allowances are renewed."""
+START_UNIX_S: Final = 1_801_439_760.0
+"""Four minutes before the end of a month, in UTC, so that traffic allowances are renewed."""
 _READING_S: Final = 1e-4
 """The time between two readings of a clock by one thread, so that no duration is zero."""
 _INFERENCE_SHARE: Final = 0.05

@@ -28,6 +28,7 @@ from benchmarks.week.world.system import simulate
 from tests.fakes.host import MemoryNetwork
 
 T = TypeVar("T")
+STDERR: Final = 2
 _LIBRARIES: Final = (
     "bitsandbytes",
     "peft",
@@ -74,15 +75,19 @@ class World:
         return "; ".join(map(_describe, self.nodes.values()))
 
 
-def play(scenario: Callable[[World], Awaitable[T]], seed: int = 0, *, shows_log: bool = True) -> T:
-    """Return a scenario's result, which must be picklable. Raises AssertionError if it fails."""
+def play(scenario: Callable[[World], Awaitable[T]], seed: int = 0, *, log_to: int = STDERR) -> T:
+    """Return a scenario's result, which must be picklable. Raises AssertionError if it fails.
+
+    Args:
+      log_to: the file descriptor for the logs of all nodes.
+    """
 
     async def main() -> T:
         _enter(Path(folder))
         nursery = await _endless_nursery()
         world = World(Internet(MemoryNetwork(nursery)))
         logging.basicConfig(
-            level=logging.INFO, format="%(message)s", handlers=[_Log(world, shows_log)], force=True
+            level=logging.INFO, format="%(message)s", handlers=[_Log(world, log_to)], force=True
         )
         nursery.start_soon(world.internet.run)
         with world.disks.installed():
@@ -146,10 +151,10 @@ def _describe(node: Node) -> str:
 
 
 class _Log(logging.Handler):
-    def __init__(self, world: World, is_shown: bool) -> None:
+    def __init__(self, world: World, descriptor: int) -> None:
         super().__init__()
         self._world = world
-        self._is_shown = is_shown
+        self._descriptor = descriptor
 
     def emit(self, record: logging.LogRecord) -> None:
         process = CURRENT.get()
@@ -159,5 +164,4 @@ class _Log(logging.Handler):
             node.log.append(text)
         if record.exc_info:
             self._world.errors.append(f"{name}: {text}")
-        if self._is_shown:
-            os.write(2, f"{time.monotonic():7.1f} {name} {text}\n".encode())
+        os.write(self._descriptor, f"{time.monotonic():7.1f} {name} {text}\n".encode())

@@ -11,9 +11,6 @@ import trio
 from click.testing import CliRunner
 from safetensors.torch import load_file
 
-from benchmarks.week.runs import STEPS, setting_of
-from benchmarks.week.volunteer import Volunteer
-from benchmarks.week.week import in_world
 from murmura.node.amendments.weights import capture
 from murmura.node.cli.commands import checkpoints
 from murmura.protocols.collective.plan import member_name
@@ -22,6 +19,8 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.ids import PeerID
 from murmura.swarm.collective.defences.scoring import Scorer
 from murmura.swarm.state.start import parameters_file
+from tests.swarm.bare_modes.runs import STEPS, setting_of
+from tests.swarm.bare_modes.volunteer import Volunteer, in_world
 
 guard = pytest.mark.slow, pytest.mark.guard
 

@@ -6,10 +6,6 @@ from unittest import mock
 import pytest
 import trio
 
-from benchmarks.week.routed.member import STEP_S, Member
-from benchmarks.week.routed.observer import SETTLE_S
-from benchmarks.week.routed.run import STEPS, setting_of
-from benchmarks.week.week import in_world
 from murmura.node.stored.members import known_members
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.answers import Answers, Score
@@ -19,6 +15,9 @@ from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.routed import training
 from murmura.swarm.whole_model.local_training import LocalTraining
 from tests.node.losses import EXPLODED, inject_loss
+from tests.swarm.bare_modes.routed_member import SETTLE_S, STEP_S, Member
+from tests.swarm.bare_modes.routed_run import STEPS, setting_of
+from tests.swarm.bare_modes.volunteer import in_world
 
 
 @pytest.fixture(scope="module")

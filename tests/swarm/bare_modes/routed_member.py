@@ -9,14 +9,7 @@ from typing import Any, Final, cast
 
 import trio
 
-from benchmarks.week.routed.run import write_faq
-from benchmarks.week.volunteer import (
-    CONFIG,
-    IgnoredLifecycle,
-    PartitionedDirectory,
-    SimulatedThread,
-    World,
-)
+from benchmarks.week.inputs import write_faq
 from murmura.node.host.identity import verify_signature
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.protocols.amendments.amendment import Access
@@ -30,12 +23,21 @@ from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.resources import Resources
-from murmura.swarm.routed.holding import Holding
 from murmura.swarm.routed.mode import RoutedMode
 from murmura.swarm.routed.store import ExpertStore
 from tests.fakes.signer import SeededSigner
+from tests.swarm.bare_modes.routed_run import STEPS
+from tests.swarm.bare_modes.volunteer import (
+    CONFIG,
+    IgnoredLifecycle,
+    PartitionedDirectory,
+    SimulatedThread,
+    World,
+)
 
 STEP_S: Final = 5.0
+SETTLE_S: Final = STEPS * STEP_S + 70.0
+"""After this long, members have trained, retried and exchanged what they can."""
 _DRAIN_S: Final = 16.0
 _START_UNIX_S: Final = 1.8e9
 
@@ -65,12 +67,8 @@ class Member:
 
     @property
     def mode(self) -> RoutedMode | None:
-        """None while it is offline or paused."""
-        return self.node if self.is_online and isinstance(self.node, RoutedMode) else None
-
-    @property
-    def is_full(self) -> bool:
-        return self.world.disks.is_full(self.folder)
+        """None while it is offline."""
+        return self.node if self.is_online else None
 
     def experts(self) -> dict[PeerID, Card]:
         """Return the experts with which `murmura chat` would answer."""
@@ -88,7 +86,7 @@ class Member:
         shutil.rmtree(self.folder)
         shutil.copytree(self.backup, self.folder)
 
-    async def start(self, *, paused: bool = False) -> None:
+    async def start(self) -> None:
         world = self.world
         run = self.world.setting.run
         self.checkpoints = Checkpoints(CONFIG, self.folder, run.run_id)
@@ -116,7 +114,7 @@ class Member:
             name=str(self),
             excludes=lambda peer: peer != self.me and self.access.refuses(peer),
         )
-        self.node: Holding | RoutedMode = Holding(context) if paused else RoutedMode(context)
+        self.node = RoutedMode(context)
         await world.nursery.start(self._live, context)
         self.is_online = True
 
@@ -150,8 +148,7 @@ class Member:
                 await nursery.start(self.checkpoints.run)
                 self.checkpoints.best.restore()
                 await nursery.start(node.run, resources)
-                if isinstance(node, RoutedMode):
-                    nursery.start_soon(self.checkpoints.keep_retrying, node.parts, self._compute)
+                nursery.start_soon(self.checkpoints.keep_retrying, node.parts, self._compute)
                 await endpoints.open({FILES_SERVICE: Endpoint(context.files.answer), **node.wire()})
                 task_status.started()
         self._ended.set()

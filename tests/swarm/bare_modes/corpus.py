@@ -1,12 +1,9 @@
-"""A sharded corpus on two subjects, and each volunteer's copy of it."""
+"""A sharded corpus on two subjects."""
 
 from __future__ import annotations
 
 import functools
 import io
-import json
-import random
-import shutil
 import tomllib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, redirect_stderr
@@ -16,15 +13,12 @@ from typing import Any, Final
 from unittest import mock
 
 from benchmarks.virtual.machine import VirtualThread
+from benchmarks.week.inputs import write_corpus
 from murmura.node.cli.commands.new import run_file_for
 from murmura.protocols.run import RunSpec, ShardsSpec, run_from_plain
 from murmura.swarm.data.shards.extraction import extract
 from murmura.swarm.state.files import replacing, write_all
 
-SHARDS: Final = tuple(f"part-{number}.jsonl" for number in range(8))
-_ALPHABETS: Final = ("BDGKLMAEIOU", "0123456789+")
-_DOCUMENT_WORDS: Final = 16
-_WORD_BYTES: Final = 4
 _extracted: Final[dict[bytes, tuple[bytes, Any]]] = {}
 
 
@@ -34,10 +28,7 @@ def sharded_run(folder: Path, *, context: int, tokens: int, **choices: Any) -> t
     from tests.swarm.huggingface.folders import make_folder  # loads transformers
 
     corpus = folder / "corpus"
-    corpus.mkdir(parents=True)
-    documents = tokens // (len(SHARDS) * _DOCUMENT_WORDS * (_WORD_BYTES + 1))
-    for number, name in enumerate(SHARDS):
-        (corpus / name).write_text("".join(_lines(number, documents)))
+    write_corpus(corpus, tokens)
     model = make_folder(folder / "model", weights=False, num_hidden_layers=1, hidden_size=16)
     with (
         redirect_stderr(io.StringIO()),
@@ -49,15 +40,6 @@ def sharded_run(folder: Path, *, context: int, tokens: int, **choices: Any) -> t
     run = run_from_plain(tomllib.loads(text))
     assert isinstance(run.data, ShardsSpec)
     return replace(run, data=replace(run.data, mix=1)), corpus
-
-
-def _lines(shard: int, count: int) -> Iterator[str]:
-    alphabet = _ALPHABETS[shard % len(_ALPHABETS)]
-    language = random.Random(alphabet)
-    rng = random.Random(shard)
-    words = ["".join(language.choices(alphabet, k=_WORD_BYTES)) for _ in range(12)]
-    for _ in range(count):
-        yield json.dumps({"text": " ".join(rng.choices(words, k=_DOCUMENT_WORDS))}) + "\n"
 
 
 @contextmanager
@@ -88,21 +70,3 @@ def _extract_once(
     with replacing(target) as file:
         write_all(file, text)
     return result
-
-
-class Drive:
-    """A volunteer's copy of the corpus, from which files may go missing."""
-
-    def __init__(self, original: Path, folder: Path) -> None:
-        self._original = original
-        self.folder = folder
-        self.restore()
-
-    def lose(self, *names: str) -> None:
-        self.shards -= set(names)
-        for name in names:
-            (self.folder / name).unlink(missing_ok=True)
-
-    def restore(self) -> None:
-        shutil.copytree(self._original, self.folder, dirs_exist_ok=True)
-        self.shards: set[str] = set(SHARDS)

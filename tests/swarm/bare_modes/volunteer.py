@@ -1,14 +1,14 @@
 """One volunteer's node through all of its lives.
 
-The mode, checkpoints, amendment store and health are the product's. The DHT and the links are the
+The mode, checkpoints and amendment store are the product's. The DHT and the links are the
 tests' fakes, and threads are simulated.
 """
 
 from __future__ import annotations
 
 import dataclasses
-import math
 import random
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,11 +17,8 @@ from typing import Any, Final, cast
 import trio
 
 from benchmarks.virtual.machine import TimedLearner, VirtualThread
-from benchmarks.week.corpus import Drive
+from benchmarks.virtual.swarm import run_virtually
 from benchmarks.week.disk import Disks
-from benchmarks.week.lineages import Lineages
-from benchmarks.week.runs import Setting
-from benchmarks.week.supply import Supply
 from murmura.node.amendments.store import Store
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.identity import verify_signature
@@ -29,22 +26,15 @@ from murmura.node.run.begun import Begun
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.membership import Membership
 from murmura.node.training.phase_start import begins_phase
-from murmura.protocols.amendments.chain import Chain
-from murmura.protocols.collective.adaptive.planning import AdaptivePlanning
-from murmura.protocols.collective.recipe import ROUNDS_MIN, Cost
-from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.protocols.health import Facts, Health
+from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.records import Statement
 from murmura.protocols.replies import Hello
 from murmura.swarm.calls import Caller, Guard, Rates
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.collective.mode import CollectiveMode
-from murmura.swarm.collective.peer import CollectivePeer
-from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.hosting.speedups import NO_SPEEDUPS
 from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.task import Batches, Evaluation, Task
 from murmura.swarm.mode import Progress, RunContext
 from murmura.swarm.mode_info import NodeOptions
@@ -52,6 +42,9 @@ from murmura.swarm.resources import Resources
 from tests.fakes.directory import MemoryDht, MemoryDirectory
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
+from tests.swarm.bare_modes.corpus import at_small_scale
+from tests.swarm.bare_modes.runs import Setting
+from tests.swarm.bare_modes.supply import Supply
 
 CONFIG: Final = NodeConfig(checkpoints_kept=2, checkpoints_older_mb=0)
 _DRAIN_S: Final = 26.0
@@ -65,46 +58,37 @@ class World:
     folder: Path
     disks: Disks
     dht: MemoryDht = dataclasses.field(default_factory=MemoryDht)
-    lineages: Lineages = dataclasses.field(default_factory=Lineages)
+
+
+def in_world(setting, script):
+    """Run a script in virtual time, reproducibly."""
+    disks = Disks()
+
+    async def main(folder):
+        async with MemoryNetwork.open() as network, trio.open_nursery() as nursery:
+            result = await script(World(setting, network, nursery, folder, disks))
+            nursery.cancel_scope.cancel()
+        return result
+
+    with tempfile.TemporaryDirectory() as folder, disks.installed(), at_small_scale():
+        return run_virtually(main, Path(folder), seed=setting.run.seed)
 
 
 class Volunteer:
-    """A state directory, and the node that runs in it now and then.
+    """A state directory, and the node that runs in it now and then."""
 
-    Args:
-      adopted: called with its model's step, and the old and new history of its first fragment.
-    """
-
-    def __init__(
-        self,
-        world: World,
-        number: int,
-        cost: Cost,
-        *,
-        adopted: Callable[[Volunteer, int, History, History], None] = lambda *_: None,
-    ) -> None:
+    def __init__(self, world: World, number: int, cost: Cost) -> None:
         self.world = world
         self.number = number
         self.cost = cost
-        self.adopted = adopted
         self.signer = SeededSigner(1000 * world.setting.run.seed + number)
         self.me = self.signer.peer_id
         run = world.setting.run
         self.store = Store(world.folder / str(number) / str(run.run_id), run)
         self.store.folder.mkdir(parents=True)
-        self.chain = self.store.newest()
-        """The newest amendments that it has. Those in `active` are in force."""
         self.guard = Guard()
         self.lives = 0
         self.is_online = False
-        self.trained_s = -math.inf
-        """When it last completed a step."""
-        self.is_paused = False
-        """A paused node is connected, but does not count as online."""
-        self.drive: Drive | None = None
-        corpus = world.setting.corpus
-        if corpus and not (number and world.setting.shares_shards):
-            self.drive = Drive(corpus, world.folder / f"drive-{number}")
 
     def __str__(self) -> str:
         return "abcdefgh"[self.number]
@@ -120,46 +104,12 @@ class Volunteer:
             return 0
         return min(max(replica.version, self.run.first_step), self.run.training.steps)
 
-    @property
-    def round_steps(self) -> int:
-        """The length of a round, at most."""
-        spec = self.run.settings(CollectiveSpec)
-        return math.ceil(self.run.training.steps / ROUNDS_MIN) if spec.recipe else spec.local_steps
-
-    @property
-    def has_full_disk(self) -> bool:
-        return self.world.disks.is_full(self.store.folder)
-
-    @property
-    def _planning(self) -> AdaptivePlanning | None:
-        peer = self.mode._peer
-        planning = peer.core.planning if isinstance(peer, CollectivePeer) else None
-        return planning if isinstance(planning, AdaptivePlanning) else None
-
-    @property
-    def is_in_reserve(self) -> bool:
-        return self._planning is not None and self._planning.roster.in_reserve
-
-    @property
-    def is_unseated(self) -> bool:
-        planning = self._planning
-        return planning is not None and planning.assignment.unseated == planning.assignment.name
-
-    @property
-    def is_exchanging(self) -> bool:
-        """Whether it is in an unfinished exchange that could continue without it."""
-        peer = self.mode._peer
-        rounds = peer.averager._held.values() if peer else ()
-        return any(r.exchange and not r.mean and len(r.exchange.effect.members) > 2 for r in rounds)
-
-    def start(self, *, paused: bool = False) -> None:
+    def start(self) -> None:
         world = self.world
         self.lives += 1
-        self.is_online = not paused
-        self.is_paused = paused
+        self.is_online = True
         self.store.enter_scheduled()
-        self.active = self.store.active()
-        self.run, self.health = self.active.run, Health()
+        self.run = self.store.active().run
         self.checkpoints = Checkpoints(CONFIG, self.store.folder, self.run.run_id)
         self._directory = PartitionedDirectory(world, self.signer)
         self._scope = trio.CancelScope()
@@ -178,16 +128,13 @@ class Volunteer:
         self._membership.amend(self.run)
         self._supply = None
         if world.setting.corpus:
-            place = str(self.drive.folder) if self.drive else ""
+            place = "" if self.number and world.setting.shares_shards else str(world.setting.corpus)
             self._supply = Supply(
                 self._machine, self._membership, self.checkpoints.room, world.network, place=place
             )
         context = self._new_context()
-        self.mode = self._new_mode(context)
+        self.mode = _Mode(context, self)
         world.nursery.start_soon(self._live, context)
-
-    def _new_mode(self, context: RunContext) -> CollectiveMode:
-        return _Mode(context, self)
 
     def new_learner(self, task: Task, batches: Batches, seed: int) -> Learner:
         """Return a learner that charges its steps to the virtual clock."""
@@ -197,7 +144,7 @@ class Volunteer:
         return learner
 
     def _new_machine(self) -> Any:
-        """Return the parts of a daemon's `Machine` that the services of a week use."""
+        """Return the parts of a daemon's `Machine` that the mode's services use."""
         setting = self.world.setting
         return SimpleNamespace(
             config=dataclasses.replace(CONFIG, share_text=setting.shares_shards),
@@ -230,10 +177,6 @@ class Volunteer:
             unix_s=trio.current_time,
         )
 
-    def receive(self, chain: Chain) -> None:
-        self.chain = chain
-        self.store.keep(chain)
-
     async def stop(self) -> None:
         """Drain and save, as after Ctrl-C."""
         await self.mode.drain(_DRAIN_S)
@@ -241,7 +184,7 @@ class Volunteer:
         await self.kill()
 
     async def kill(self) -> None:
-        self.is_online = self.is_paused = False
+        self.is_online = False
         self._scope.cancel()
         self._directory.crash()
         self.world.network.crash(self.me)
@@ -250,22 +193,6 @@ class Volunteer:
     def progress(self) -> Progress:
         progress = self.mode.progress()
         return self._supply.shards.annotate(progress) if self._supply else progress
-
-    def problems(self) -> list[str]:
-        return list(filter(None, (*self.progress().problems, self.checkpoints.problem)))
-
-    def health_problem(self) -> str | None:
-        """Observe the progress as the daemon's heartbeat does, and return what `status` shows."""
-        progress = self.progress()
-        facts = Facts(
-            step=progress.step,
-            samples_trained=progress.samples_trained,
-            complete=progress.step == progress.steps,
-            resting=progress.resting,
-            waiting_for=progress.waiting_for,
-        )
-        self.health.observe(trio.current_time(), facts)
-        return self.health.problem(trio.current_time())
 
     async def _founds(self) -> bool:
         if self.run.phase_id == self.run.run_id:
@@ -288,9 +215,7 @@ class Volunteer:
                 await nursery.start(self.checkpoints.run)
                 nursery.start_soon(self._begun.run, mode.progress)
                 if self._supply:
-                    nursery.start_soon(self._supply.run, self.is_paused)
-                if self.is_paused:
-                    await trio.sleep_forever()
+                    nursery.start_soon(self._supply.run)
                 self.checkpoints.best.restore()
                 nursery.start_soon(self.checkpoints.keep_retrying, mode.parts, resources.compute)
                 await nursery.start(mode.run, resources)
@@ -299,7 +224,7 @@ class Volunteer:
 
 
 class _Mode(CollectiveMode):
-    """Charges its steps to the virtual clock, and records what happens to its outer state."""
+    """Charges its steps to the virtual clock."""
 
     def __init__(self, context: RunContext, volunteer: Volunteer) -> None:
         super().__init__(context)
@@ -307,31 +232,6 @@ class _Mode(CollectiveMode):
 
     def _build_learner(self, task: Task, batches: Batches, *_: Any) -> Learner:
         return self._volunteer.new_learner(task, batches, self._seed)
-
-    async def _open_model(self, learner: Learner, resources: Resources) -> Replica:
-        replica = await super()._open_model(learner, resources)
-        volunteer = self._volunteer
-        apply = replica.apply
-        adopt = replica.adopt
-
-        def applying(fragment: int, mean: Any, history: History, **options: Any) -> None:
-            apply(fragment, mean, history, **options)
-            if fragment == 0:
-                volunteer.world.lineages.add(history)
-
-        def adopting(fragment: int, state: Any, history: History, **options: Any) -> None:
-            version = replica.version
-            old = replica.histories[fragment]
-            adopt(fragment, state, history, **options)
-            if fragment == 0:
-                volunteer.adopted(volunteer, version, old, history)
-
-        vars(replica).update(apply=applying, adopt=adopting)
-        return replica
-
-    def _trained(self, trained: TrainedBatch) -> None:
-        super()._trained(trained)
-        self._volunteer.trained_s = trio.current_time()
 
 
 class _Learner(TimedLearner):

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from typing import Any
+from unittest import mock
 
+from benchmarks.week.world.processes import CURRENT
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.ids import PeerID
 from murmura.swarm.collective.replica.history import History
+from murmura.swarm.collective.replica.replica import Replica
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,14 +22,31 @@ class Round:
 
 
 class Lineages:
-    """Of the first fragment."""
+    """Watches the first fragment of every replica in this process.
 
-    def __init__(self) -> None:
+    Args:
+      adopted: called with a node's name, its step, and its old and new lineage hash.
+    """
+
+    def __init__(self, adopted: Callable[[str, int, bytes, bytes], None]) -> None:
         self._rounds: dict[bytes, Round] = {}
         """By the lineage hash of their result."""
+        apply = Replica.apply
+        adopt = Replica.adopt
 
-    def add(self, history: History) -> None:
-        self._rounds[history.hashes[0]] = Round(history.hashes[1], history.version, history.members)
+        def applying(replica: Replica, fragment: int, mean: Any, new: History, **how: Any) -> None:
+            apply(replica, fragment, mean, new, **how)
+            if fragment == 0:
+                self._rounds[new.hashes[0]] = Round(new.hashes[1], new.version, new.members)
+
+        def adopting(replica: Replica, fragment: int, state: Any, new: History, **how: Any) -> None:
+            version = replica.version
+            old = replica.histories[fragment]
+            adopt(replica, fragment, state, new, **how)
+            if fragment == 0 and (process := CURRENT.get()):
+                adopted(process.name, version, old.hashes[0], new.hashes[0])
+
+        mock.patch.multiple(Replica, apply=applying, adopt=adopting).start()
 
     def rounds_to(self, lineage_hash: bytes) -> Iterator[Round]:
         """Yield the rounds that produced a state, newest first."""

@@ -8,7 +8,6 @@ from typing import Any, Final, cast
 
 import trio
 
-from murmura.node.files.duties import Duties
 from murmura.node.files.shards import ShardSupply
 from murmura.node.files.transfers import Transfers
 from murmura.node.run.membership import Membership
@@ -53,13 +52,13 @@ class Supply:
         end = cast("Any", SimpleNamespace(is_reached=_never))
         self.shards = ShardSupply(self._transfers, membership.run, end)
 
-    async def run(self, is_paused: bool) -> None:
+    async def run(self) -> None:
         transfers = self._transfers
         async with trio.open_nursery() as nursery:
             await nursery.start(transfers.caller.run)
             await self._endpoints.open({FILES_SERVICE: Endpoint(transfers.given.answer)})
             nursery.start_soon(self._stay_connected)
-            await (Duties(transfers).run() if is_paused else self.shards.run())
+            await self.shards.run()
 
     async def _stay_connected(self) -> None:
         """Dial the other nodes, as the DHT does."""

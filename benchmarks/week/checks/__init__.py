@@ -1,0 +1,1 @@
+"""The invariants of a week, checked from outside the nodes."""

@@ -1,0 +1,99 @@
+"""What a node has of its run's model. It searches the disk itself, and does not ask the inventory."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from benchmarks.week.world.node import Node
+from murmura.node.host.paths import Paths
+from murmura.node.modes import info_of
+from murmura.node.run.disk import stored_spec
+from murmura.node.run.last_run import last_run_of
+from murmura.node.stored.runs import amendments_of
+from murmura.protocols.collective.recipe import ROUNDS_MIN
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.routed.card import Card
+from murmura.protocols.run import RunSpec
+from murmura.swarm.routed.store import ExpertStore
+from murmura.swarm.state.checkpoint import FOLDER, WHOLE, CheckpointRefusedError, read_manifest
+
+SPLIT_MODES: Final = ("pipeline", "moe")
+_manifests: Final[dict[Path, tuple[str, int]]] = {}
+"""The part and version of each manifest that has been read. Both are also in its path."""
+
+
+def folder_of(node: Node, run: RunSpec) -> Path:
+    return node.state_dir / "runs" / str(run.run_id)
+
+
+def run_of(node: Node, *, newest: bool = False) -> RunSpec | None:
+    """Return a node's run, with the amendments that it has applied, or with all that it has."""
+    if node.run and not newest:
+        return node.run
+    paths = Paths(node.state_dir, node.state_dir)
+    if (run_id := node.run.run_id if node.run else last_run_of(paths)) is None:
+        return None
+    if (store := amendments_of(paths.run_dir(run_id), run_id)) is None:
+        return stored_spec(paths.run_dir(run_id), run_id)
+    return (store.newest() if newest else store.active()).run
+
+
+def revision_of(run: RunSpec | None) -> tuple[str, bytes] | None:
+    """Changes with each run, and with each amendment of its training."""
+    return run and (run.name, run.amendment.digest if run.amendment else b"")
+
+
+def round_steps(run: RunSpec) -> int:
+    """Return how far a member may be ahead of the state that it has shared."""
+    if run.mode != "collective":
+        return 1
+    spec = run.settings(CollectiveSpec)
+    return math.ceil(run.training.steps / ROUNDS_MIN) if spec.recipe else spec.local_steps
+
+
+def stored_versions(node: Node, run: RunSpec) -> dict[str, set[int]]:
+    """Return the versions of each part among a node's checkpoints, copies and backups."""
+    parts = info_of(run.mode).checkpoint_parts(run)
+    found = defaultdict(set)
+    for name in (FOLDER, WHOLE):
+        for path in (folder_of(node, run) / name).rglob("*.json"):
+            with suppress(CheckpointRefusedError):
+                if path not in _manifests:
+                    manifest = read_manifest(path, run.run_id)
+                    _manifests[path] = manifest.part, manifest.version
+                part, version = _manifests[path]
+                if part in parts and "best" not in path.parts:
+                    found[part].add(_capped(run, version))
+    return dict(found)
+
+
+def live_versions(node: Node) -> dict[str, int]:
+    """Return the version of each part in a node's memory."""
+    if not (node.run and node.mode):
+        return {}
+    parts = info_of(node.run.mode).checkpoint_parts(node.run)
+    return {p.name: _capped(node.run, p.version) for p in node.mode.parts() if p.name in parts}
+
+
+def whole_step(node: Node, run: RunSpec) -> int | None:
+    """Return the last step of which a node's disk has every part."""
+    stored = stored_versions(node, run)
+    versions = [stored.get(part, set()) for part in info_of(run.mode).checkpoint_parts(run)]
+    return max(set.intersection(*versions), default=None) if versions else None
+
+
+def routed_experts(node: Node, run: RunSpec, *, aside: bool = False) -> dict[PeerID, Card]:
+    """Return the experts with which a node answers, and perhaps those of excluded authors."""
+    store = ExpertStore(folder_of(node, run))
+    cards = store.cards() + (store.aside() if aside else ())
+    return {card.author: card for card in cards if store.path(card).is_file()}
+
+
+def _capped(run: RunSpec, version: int) -> int:
+    """Retries of a last round count beyond the end."""
+    return min(version, run.training.steps) if run.shares_steps else version

@@ -1,0 +1,144 @@
+"""A finished run has one model, and a node that stores a model exports it in any state."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from safetensors.torch import load_file
+
+from benchmarks.week.checks.holdings import (
+    SPLIT_MODES,
+    revision_of,
+    routed_experts,
+    run_of,
+    whole_step,
+)
+from benchmarks.week.group import Group
+from benchmarks.week.world.node import Node
+from murmura.protocols.run import RunSpec
+
+_NOT_FINAL: Final = re.compile("not the final model|before the last amendment")
+
+
+def model_hash(export: Path) -> str:
+    """Hash the tensors of an exported file or directory."""
+    digest = hashlib.sha256()
+    for file in sorted(export.rglob("*.safetensors")) if export.is_dir() else [export]:
+        for name, tensor in sorted(load_file(file).items()):
+            digest.update(name.encode() + tensor.float().numpy().tobytes())
+    return digest.hexdigest()[:12]
+
+
+class Results:
+    """Members that each hold the whole model may finish apart. Theirs is fixed once they have met."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._findings = group.findings
+        self._numbers = itertools.count()
+        self._final: dict[object, str] = {}
+        """The hash of each revision's final model."""
+        self._holders: set[tuple[Node, str]] = set()
+        """The nodes that have stored a whole model, with the name of its run."""
+        self._finishers: set[tuple[Node, object]] = set()
+        """The nodes that have stored the final model of a revision."""
+
+    def forget(self, node: Node) -> None:
+        """Its operator has deleted its checkpoints."""
+        self._holders = {pair for pair in self._holders if pair[0] is not node}
+        self._finishers = {pair for pair in self._finishers if pair[0] is not node}
+
+    async def export(self, node: Node) -> str | None:
+        """Run `murmura export`. Return the model's hash, if it is said to be the final one."""
+        if node.is_asleep or (run := run_of(node)) is None:
+            return None
+        must_succeed = self._has_model(node, run)
+        life = (node.daemon, node.participation)
+        path = node.files / f"export-{next(self._numbers)}"
+        command = await node.murmura(f"export {path}")
+        if node.daemon is not life[0] or node.participation is not life[1]:
+            return await self.export(node)  # it has restarted meanwhile
+        self._findings.counts["exports"] += 1
+        if command.code != 0 and must_succeed:
+            self._findings.fail("failed_exports", f"{node} stores a model, and says {command}")
+        if command.code != 0:
+            return None
+        if _NOT_FINAL.search(command.stderr):
+            if (node, revision_of(run_of(node, newest=True))) in self._finishers:
+                self._findings.fail("damaged_results", f"{node} had finished, and says {command}")
+            return None
+        return self._compare(run, path)
+
+    async def agree(self) -> bool:
+        """Return whether all members export one final model. It is then fixed."""
+        members = self._group.members
+        first, *others = [await self.export(node) for node in members]
+        if (run := run_of(members[0])) is None or any(each != first for each in others):
+            return False
+        if run.mode == "routed":  # its authors may withdraw or correct their experts
+            return True
+        if first is not None:
+            self._final.setdefault(revision_of(run), first)
+        return first is not None
+
+    def unstored(self) -> Iterator[str]:
+        """After `agree`, yield the members whose disks lack the final model."""
+        for node in self._group.members:
+            run = run_of(node)
+            if run is None or run.mode == "routed":
+                continue
+            if run.mode == "moe" or whole_step(node, run) == run.training.steps:
+                self._holders.add((node, run.name))
+                self._finishers.add((node, revision_of(run)))
+            else:
+                yield f"{node} has not stored the final model"
+
+    def unended(self) -> Iterator[str]:
+        """A node that stores the final model needs nobody else in order to finish."""
+        group = self._group
+        for node in group.active():
+            if (node, revision_of(run_of(node, newest=True))) not in self._finishers:
+                continue
+            if not node.progress.finished:
+                yield f"{node} stores the final model, and waits for {node.progress.waiting_for}"
+            elif "--exit-when-done" in node.line:
+                yield f"the job of {node} does not end"
+            elif node.status()["services"]["team"]["queued"] and not group.is_full(node):
+                yield f"{node} does not start the next run"
+
+    def check_jobs(self) -> None:
+        for node in self._group.stopped():
+            if "--export" in node.line and node.exit_code == 0 and (run := run_of(node)):
+                self._findings.counts["job_exports"] += 1
+                if (node, revision_of(run)) in self._finishers or run.mode in SPLIT_MODES:
+                    self._compare(run, self._group.job_export(node))
+
+    async def check_earlier_run(self, node: Node, run: RunSpec) -> None:
+        """A team's owner keeps the model of a run that the next one has followed."""
+        path = node.files / f"export-{next(self._numbers)}"
+        command = await node.murmura(f"export {run.name} {path}")
+        if command.code != 0 or _NOT_FINAL.search(command.stderr):
+            self._findings.fail("failed_exports", f"{node} lacks the earlier model: {command}")
+        else:
+            self._compare(run, path)
+
+    def _has_model(self, node: Node, run: RunSpec) -> bool:
+        if run.mode == "routed":
+            return bool(routed_experts(node, run)) and not self._group.to_undo
+        if whole_step(node, run):
+            self._holders.add((node, run.name))
+        return (node, run.name) in self._holders
+
+    def _compare(self, run: RunSpec, path: Path) -> str:
+        found = model_hash(path)
+        if run.mode in SPLIT_MODES:
+            self._final.setdefault(revision_of(run), found)
+        if (final := self._final.get(revision_of(run), found)) != found:
+            text = f"{path.parent.name}/{path.name} has the model {found}; the final one is {final}"
+            self._findings.fail("damaged_results", text)
+        return found

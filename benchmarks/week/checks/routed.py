@@ -1,0 +1,63 @@
+"""In a routed run, every member has the experts that their authors want it to have."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from benchmarks.week.checks.holdings import folder_of, routed_experts
+from benchmarks.week.group import Group
+from benchmarks.week.world.node import Node
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import RunSpec
+from murmura.swarm.routed.store import ExpertStore
+
+
+class RoutedExperts:
+    def __init__(self, group: Group) -> None:
+        self.withdrawn: dict[PeerID, bool | None] = {}
+        """Each author's last decision. None if its command has failed, or no disk may have it."""
+        self._group = group
+        self._held: dict[Node, set[PeerID]] = {}
+        self._editions: dict[str, int] = {}
+        """The edition of the data for which each expert's hash was first published."""
+
+    def forget(self, node: Node) -> None:
+        """Its disk is replaced, which may have had the only copy of a decision."""
+        self._held.pop(node, None)
+        cards = {
+            member: {c for f in member.state_dir.glob("runs/*") for c in ExpertStore(f).cards()}
+            for member in self._group.members
+        }
+        for card in cards.pop(node).difference(*cards.values()):
+            self.withdrawn[card.author] = None
+
+    def look(self) -> None:
+        group = self._group
+        for node, run in self._online().items():
+            held = routed_experts(node, run, aside=True)
+            if self._held.get(node, set()) - held.keys() - self.withdrawn.keys():
+                group.findings.fail("silent_losses", f"{node} has deleted an expert")
+            self._held[node] = set(held)
+            own = held.get(node.peer_id)
+            if own and node.progress.finished and not group.is_full(node):
+                edition = group.editions.get(node, 0)
+                if self._editions.setdefault(own.sha256, edition) != edition:
+                    group.findings.fail("false_health_reports", f"{node} has a stale expert")
+
+    def differences(self) -> Iterator[str]:
+        """Compare the members that can reach each other and have room."""
+        group = self._group
+        online = {node: run for node, run in self._online().items() if not group.is_full(node)}
+        experts = {node: routed_experts(node, run) for node, run in online.items()}
+        for node, ours in experts.items():
+            if ExpertStore(folder_of(node, online[node])).byte_count() is None:
+                continue  # it has never loaded the model, and cannot check an expert
+            for other in filter(online.__contains__, group.reachable_from(node)):
+                if experts[other] != ours and not other.is_paused:
+                    yield f"{node} and {other} have different experts"
+                is_withdrawn = self.withdrawn.get(other.peer_id, False)
+                if other.progress.finished and is_withdrawn == (other.peer_id in ours):
+                    yield f"{node} lacks the {'withdrawal' if is_withdrawn else 'expert'} of {other}"
+
+    def _online(self) -> dict[Node, RunSpec]:
+        return {n: n.run for n in self._group.online() if n.run and n.run.mode == "routed"}

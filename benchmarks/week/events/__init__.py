@@ -1,0 +1,1 @@
+"""What happens in a week: accidents, and the commands of members and of the owner."""

@@ -1,0 +1,177 @@
+"""The volunteers of one week, what is wrong with their machines, and how they repair it."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import string
+from pathlib import Path
+from typing import Final, Literal, get_args
+
+import trio
+
+from benchmarks.week.findings import Findings
+from benchmarks.week.kinds import Kind, Run
+from benchmarks.week.world.node import Node
+from benchmarks.week.world.relay import Relay
+from benchmarks.week.world.world import World
+from murmura.node.host.identity import Identity
+
+Setup = Literal["team", "job", "relay", "guests"]
+"""Members follow a queue, exit with an export, connect through a relay, or need to be admitted."""
+SETUPS: Final[tuple[Setup, ...]] = get_args(Setup)
+MEMBERS_MIN: Final = 3
+MEMBERS_MAX: Final = 5
+
+
+class Group:
+    def __init__(self, world: World, kind: Kind, setup: Setup, rng: random.Random) -> None:
+        self.world = world
+        self.setup = setup
+        self.rng = rng
+        self.findings = Findings()
+        self.run = Run(world, kind)
+        self.relay = Relay(world.internet) if setup == "relay" else None
+        self.founder = world.node("a")
+        self.members = [self.founder]
+        """Those that have not left for good, oldest first. The first holds the owner's key."""
+        self.busy: set[Node] = set()
+        """Members that an event is stopping or starting."""
+        self.to_undo: list[tuple[Node, str]] = []
+        """The commands that end an exclusion."""
+        self.has_lost_disk = False
+        self.editions: dict[Node, int] = {}
+        """How often each member has corrected its own data."""
+        self._lines: dict[Node, str] = {}
+
+    async def start(self) -> None:
+        founder = self.founder
+        if self.setup == "guests":
+            founder.state_dir.mkdir(mode=0o700)
+            owner = Identity.load_or_create(founder.state_dir / "identity.key").peer_id
+            self.run.kind = self.run.kind.with_keys({"security.owner": f'"{owner}"'})
+        relay = f"--relay-token {self.relay.token.to_text()}" if self.relay else ""
+        await self.run.found(founder, f"{relay} {self._flags(founder)}")
+        self._lines[founder] = founder.line
+        await self.world.until(self.online)
+        await self.repair()
+
+    # --- who is there ---
+
+    @property
+    def owner(self) -> Node:
+        return self.members[0]
+
+    def online(self) -> list[Node]:
+        """Return the members that answer, which includes the paused ones."""
+        return [node for node in self.members if node.participation and not node.is_asleep]
+
+    def active(self) -> list[Node]:
+        return [node for node in self.online() if not node.is_paused]
+
+    def stopped(self) -> list[Node]:
+        return [node for node in self.members if not node.is_running]
+
+    def reachable_from(self, node: Node) -> list[Node]:
+        """Return the online members with which this one could talk, and itself."""
+        if self.to_undo or (self.relay and not self.relay.is_running):
+            return [node]
+        apart = self.world.internet.apart
+        if self.relay and node.name in apart:
+            return [node]
+        return [each for each in self.online() if (each.name in apart) == (node.name in apart)]
+
+    def is_full(self, node: Node) -> bool:
+        return node.state_dir in self.world.disks.full
+
+    def job_export(self, node: Node) -> Path:
+        return node.files / "result"
+
+    # --- what they do ---
+
+    async def add_member(self) -> Node | None:
+        """A newcomer needs an invite, and is on the side of the member that gives it."""
+        world = self.world
+        hosts = [node for node in self.online() if node.run and node not in self.busy]
+        if not hosts or len(self.members) >= MEMBERS_MAX:
+            return None
+        host = hosts[0]
+        node = world.node(string.ascii_lowercase[len(world.nodes)])
+        if host.name in world.internet.apart:
+            world.internet.partition(node.name, *world.internet.apart)
+        if not await self._join(node, host):
+            return None
+        self.members.append(node)
+        self.findings.note("newcomers", node)
+        if self.setup == "guests":
+            await world.until(lambda: node.participation)
+            self.to_undo.append((self.founder, f"admit {node.peer_id}"))
+            await self.end_exclusions()
+        return node
+
+    def bring_back(self, node: Node, flags: str = "", *, stays: bool = False) -> None:
+        """Repeat a stopped member's first command. One that `stays` omits `--exit-when-done`."""
+        line = self._lines[node]
+        if node in self.stopped():
+            node.start(f"{line.replace('--exit-when-done', '') if stays else line} {flags}")
+
+    def remove(self, node: Node) -> None:
+        """Delete all files of a stopped member."""
+        self.members.remove(node)
+        self.world.disks.full.discard(node.state_dir)
+        shutil.rmtree(node.state_dir)
+        shutil.rmtree(node.files)
+
+    async def end_exclusions(self) -> None:
+        for node, line in tuple(self.to_undo):
+            is_done = node not in self.members or (await node.murmura(line)).code == 0
+            if is_done and (node, line) in self.to_undo:
+                self.to_undo.remove((node, line))
+
+    async def repair(self, *, stays: bool = False) -> None:
+        """End every fault, and replace those who have left. Does not wait for the recovery."""
+        self.world.internet.partition()
+        self.world.disks.full.clear()
+        if self.relay and not self.relay.is_running:
+            self.relay.start()
+        for node in self.rng.sample(self.members, len(self.members)):
+            await self._repair_machine(node, stays)
+        await trio.sleep(2.0)
+        await self.end_exclusions()
+        while len(self.members) < MEMBERS_MIN and await self.add_member():
+            pass
+
+    async def _repair_machine(self, node: Node, stays: bool) -> None:
+        node.wake()
+        if self.run.kind.data == "shards" and (node.files / self.run.name).exists():
+            self.run.write_data(node)
+        if node.is_paused and "--traffic-gb-month" in node.line:
+            await node.stop()
+        elif node.is_paused:
+            await node.murmura("resume")
+        elif self.has_lost_disk and "resume --force" in str(node.progress):
+            await node.murmura("resume --force")
+        elif self._needs_invite(node) and (hosts := [n for n in self.online() if n.run]):
+            await node.stop()
+            await self._join(node, hosts[0])
+        self.bring_back(node, stays=stays)
+
+    def _needs_invite(self, node: Node) -> bool:
+        """The member that has invited it may have left before it could join."""
+        return bool(node.participation) and not node.run and len(self._lines) > len(self.members)
+
+    async def _join(self, node: Node, host: Node) -> bool:
+        invite = await host.murmura("invite")
+        if invite.code != 0:
+            return False
+        code = next(word for word in invite.stdout.split() if word.startswith("murmura1"))
+        self.run.start_node(node, f"--join {code} {self._flags(node)}")
+        self._lines[node] = node.line
+        return True
+
+    def _flags(self, node: Node) -> str:
+        has_corpus = self.run.kind.data == "shards" and node.name == "c"
+        data = f"--data {self.run.write_data(node)}" if has_corpus else ""
+        if self.setup == "job":
+            return f"{data} --export {self.job_export(node)} --exit-when-done"
+        return f"{data} --follow" if self.setup == "team" else data

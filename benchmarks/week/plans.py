@@ -1,0 +1,58 @@
+"""What each seed plays. Consecutive seeds cycle through the modes, their kinds and the setups.
+
+The first event cycles too, so that each mode meets each common one. All others are drawn.
+"""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass, replace
+from typing import Final
+
+from benchmarks.week.events.table import EVENTS
+from benchmarks.week.group import SETUPS, Setup
+from benchmarks.week.kinds import KINDS
+
+MODES: Final = tuple(dict.fromkeys(kind.mode for kind in KINDS.values()))
+
+
+@dataclass(frozen=True, slots=True)
+class Pair:
+    first: str
+    second: str
+    gap_s: float = 10.0
+    """From the start of the first event, or from its repair."""
+    in_recovery: bool = False
+    """The first event is repaired before the second."""
+    lasts_s: float = 20.0
+    """At least; the checks may wait longer."""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    kind: str
+    setup: Setup
+    in_training: tuple[Pair, ...] = ()
+    after_the_end: tuple[Pair, ...] = ()
+    progress: float = 0.3
+    """The share of the steps that precedes the first pair."""
+
+
+def plan_of(seed: int) -> Plan:
+    rng = random.Random(f"plan {seed}")
+    turn, mode = divmod(seed, len(MODES))
+    kinds = [name for name, kind in KINDS.items() if kind.mode == MODES[mode]]
+    kind = kinds[turn % len(kinds)]
+    setup = SETUPS[(turn // len(kinds) + turn % len(kinds)) % len(SETUPS)]
+    events = {name: e.weight for name, e in EVENTS.items() if e.fits(KINDS[kind], setup)}
+
+    def pair() -> Pair:
+        first, second = rng.choices(list(events), list(events.values()), k=2)
+        gap_s = rng.choice((0.0, 0.3, 2.0, 8.0, 25.0))
+        return Pair(first, second, gap_s, rng.random() < 0.3, rng.choice((5.0, 5.0, 20.0, 80.0)))
+
+    progress = rng.choice((0.1, 0.3, 0.3, 0.6, 0.95))
+    common = [name for name, event in EVENTS.items() if event.is_common]
+    opening = replace(pair(), first=common[turn % len(common)])
+    in_training = (opening, pair()) if progress < 0.5 else (opening,)
+    return Plan(kind, setup, in_training, (pair(),), progress)

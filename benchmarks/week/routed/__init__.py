@@ -1,1 +1,0 @@
-"""The week of a run of routed experts."""
