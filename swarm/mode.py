@@ -176,6 +176,8 @@ class RunContext:
     """Waits until a stage's pretrained weights are on disk; None if all are."""
     can_fetch_weights: Callable[[Cut], Awaitable[bool]] | None = None
     """Whether `fetch_weights` would find a source for them now."""
+    has_weights: Callable[[Cut], Awaitable[bool]] | None = None
+    """Whether this node can supply them without other members."""
     is_downloading: Callable[[], bool] = lambda: False
     """Whether a download of the run's files is advancing."""
     ended: Callable[[], Awaitable[None]] = trio.sleep_forever

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncGenerator, Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Protocol, runtime_checkable
+from typing import Annotated, Protocol, TypeAlias, runtime_checkable
 
 from murmura.protocols.amendments.amendment import Recut
 from murmura.protocols.schema import Natural, Size
+from murmura.swarm.state.checkpoint import Checkpoint
+
+StoredBeyond: TypeAlias = Callable[[int], AsyncGenerator[list[Checkpoint], None]]
+"""Yields the members' unverified files of each complete step after this one, the furthest first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +33,7 @@ class Recutter(Protocol):
         """Return the cut for the present members; 0 chooses the stages. Raises NotReadyError."""
         ...
 
-    async def gather(self, cut: Recut, path: Path) -> Gathered:
+    async def gather(self, cut: Recut, path: Path, stored: StoredBeyond) -> Gathered:
         """Write a held run's state as in `swarm.state.portable`. Raises NotReadyError, OSError."""
         ...
 

@@ -6,16 +6,19 @@ parameters that the owner's node has gathered, but it cannot choose the step.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from murmura.node.errors import ConfigError
 from murmura.node.modes import info_of
+from murmura.protocols.amendments.disks import Furthest
 from murmura.protocols.amendments.standing import Standing
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
+from murmura.protocols.shown import counted
 
 CANNOT_CONTINUE: Final = "has an earlier release or writes no checkpoints"
+_FORCE: Final = "`murmura amend --force` with the same options discards those steps"
 _EXTEND: Final = "extend it as well, for example with `murmura amend --steps +100`"
 
 
@@ -81,3 +84,37 @@ def check_gathered(run: RunSpec, standings: Sequence[Standing], step: int) -> No
                 f"member {one.peer.short} is at step {one.step}, but this node has step {step}",
                 "try again once `murmura status` shows the same step on both",
             )
+
+
+def check_informed(
+    run: RunSpec,
+    standings: Sequence[Standing],
+    me: PeerID,
+    furthest: Furthest,
+    last_members: Collection[PeerID],
+) -> None:
+    """Refuse to restart a pipeline from a node that is outside it, and cannot know its last step."""
+    hosts = {one.peer: one.role for one in training(run, standings) if one.role != "joins"}
+    if me in hosts:
+        return
+    if all(f"stage {stage}" in hosts.values() for stage in range(info_of(run.mode).stages(run))):
+        raise ConfigError(
+            "the members are training, and this node has not rejoined them",
+            f"try again once `murmura status` shows their step; {_FORCE}",
+        )
+    if not furthest.has_witness and (others := sorted(set(last_members) - {me})):
+        raise ConfigError(
+            f"this node stopped at step {furthest.reached:,}, and member {others[0].short} may have"
+            " continued: it is offline, or has an earlier release",
+            f"start or update a member that has trained since; {_FORCE}",
+        )
+
+
+def check_furthest(furthest: Furthest, step: int) -> None:
+    """Refuse to restart a pipeline behind a step of which its members have stored every stage."""
+    if furthest.holder is not None and furthest.complete > step:
+        raise ConfigError(
+            f"member {furthest.holder.short} has stored step {furthest.complete:,}, but the run would"
+            f" restart from step {step:,}, and lose {counted(furthest.complete - step, 'step')}",
+            f"amend on that member with `murmura amend --key FILE`; {_FORCE}",
+        )

@@ -11,7 +11,9 @@ from murmura.node.amendments.continuing import (
     CANNOT_CONTINUE,
     check_collective,
     check_end,
+    check_furthest,
     check_gathered,
+    check_informed,
     check_members_end,
     pipeline_hosts,
     training,
@@ -25,10 +27,12 @@ from murmura.node.modes import info_of
 from murmura.node.run.membership import kept_addresses
 from murmura.protocols.amendments.amendment import CONTINUE, Access, Amendment, Phase
 from murmura.protocols.amendments.chain import Chain
+from murmura.protocols.amendments.disks import Furthest
 from murmura.protocols.amendments.standing import Standing
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec
 from murmura.protocols.run.traits import Feature
+from murmura.protocols.shown import counted
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.state.start import parameters_file
 
@@ -71,6 +75,7 @@ class Request:
     owner: PeerID | None = None
     recut: bool = False
     stages: int = 0
+    force: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,6 +87,7 @@ class Drafter:
       members: the peers that this node knows to take part.
       standings: this node's, and those of the members that it can reach.
       permit: lets this node hold the run; see `protocols.amendments.hold`.
+      furthest: what the members of a pipeline have stored.
     """
 
     store: Store
@@ -92,15 +98,17 @@ class Drafter:
     say: Callable[[str], None]
     standings: tuple[Standing, ...] = ()
     permit: bytes = b""
+    furthest: Furthest | None = None
 
     def draft(self, request: Request) -> Amendment:
         access = self._access(request)
         phase = self._phase(request)
         continues = False
         if phase is not None and request.recut:
-            phase = self._recut(phase, request.stages)
+            phase = self._recut(phase, request)
         elif phase is not None and self.chain.run.shares_steps:
             phase, continues = self._with_start(phase, request.rewind)
+        lost = 0 if phase is None or continues else self._discard(phase.step or 0, request)
         amendment = Amendment(
             previous=self.chain.rank.digest,
             owner=request.owner or self.chain.owner,
@@ -110,7 +118,21 @@ class Drafter:
         )
         if not (summary := "; ".join(self._changes(amendment, request))):
             raise ConfigError("the run has these settings already")
+        if lost and request.rewind is None:
+            summary += f"; {counted(lost, 'step')} discarded"
         return replace(amendment, summary=(CONTINUE * continues + summary)[:400])
+
+    def _discard(self, step: int, request: Request) -> int:
+        """Return how many trained steps a pipeline loses by restarting from this one, and say so."""
+        if self.furthest is None or self._awaits_restart:
+            return 0
+        if request.rewind is None and not request.force:
+            check_furthest(self.furthest, step)
+        live = (one.step or 0 for one in training(self.chain.run, self.standings))
+        reached = max(step, self.furthest.reached, *live)
+        if reached > step:
+            self.say(f"This discards {counted(reached - step, 'step')}, up to step {reached:,}.")
+        return reached - step
 
     def _access(self, request: Request) -> Access:
         if self.me in (*request.ban, *request.disallow):
@@ -153,7 +175,7 @@ class Drafter:
         replace(phase, step=0 if run.shares_steps else None, weights="").applied_to(chain.original)
         return phase
 
-    def _recut(self, phase: Phase, stages: int) -> Phase:
+    def _recut(self, phase: Phase, request: Request) -> Phase:
         check_recuttable(self.chain.run)
         if self.daemon is None:
             raise ConfigError(
@@ -164,8 +186,12 @@ class Drafter:
                 "the previous amendment has not taken effect on this node", "try again in a moment"
             )
         check_members_end(self.chain.run, self.standings, phase.steps)
+        if self.furthest is not None and not request.force:
+            run = self.chain.run
+            members = info_of(run.mode).last_members(self.store.folder)
+            check_informed(run, self.standings, self.me, self.furthest, members)
         self.say("Training pauses while this node gathers the adapters and their optimizer state.")
-        gathered, weights = capture_recut(self.store, self.daemon, self.permit, stages)
+        gathered, weights = capture_recut(self.store, self.daemon, self.permit, request.stages)
         for line in (*describe(gathered.cut, self.daemon), *gathered.warnings):
             self.say(line)
         return self._starting_at(replace(phase, cut=gathered.cut), gathered.step, weights)

@@ -175,6 +175,13 @@ class RunFiles:
                 self._advanced_s = -math.inf
             self._told("loading the weights of its stage")
 
+    async def has_stage(self, cut: Cut) -> bool:
+        """Tell whether this node or the Hub can supply a stage's weights."""
+        try:
+            return not isinstance(self._sparse, SparseModel) or await self._sparse.has_stage(cut)
+        except (DataError, OSError):
+            return False
+
     async def is_stage_served(self, cut: Cut) -> bool:
         """Tell whether this node, members or the Hub have its weights. Raises DataError, OSError."""
         if not isinstance(sparse := self._sparse, SparseModel):

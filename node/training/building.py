@@ -44,6 +44,7 @@ def build_services(participation: Participation) -> Iterable[Service]:
         can_hold=can_hold(run, machine.config),
         fetch_weights=files.fetch_stage,
         can_fetch_weights=files.is_stage_served,
+        has_weights=files.has_stage,
         is_downloading=lambda: files.is_downloading,
         ended=files.end.wait,
         feed=files.shards.feed if files.shards else None,

@@ -94,6 +94,15 @@ class SparseModel:
         async with self._lock:
             await self._fetch(await run_sync(self._spans, cut), donors, progress)
 
+    async def has_stage(self, cut: Cut) -> bool:
+        """Tell whether all of a stage's tensors are on this disk."""
+        for file, spans in (await run_sync(self._spans, cut)).items():
+            for index in covering(spans, file.manifest.chunk_bytes) - self._verified[file]:
+                if await run_sync(file.missing, [index]):
+                    return False
+                self._verified[file].add(index)
+        return True
+
     async def is_served(self, cut: Cut, donors: Sequence[PeerID]) -> bool:
         """Tell whether a stage could be downloaded, by fetching evenly spaced chunks of it."""
         chunks = [

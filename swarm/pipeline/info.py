@@ -64,6 +64,8 @@ def waits_for(section: Mapping[str, Any]) -> str:
     """Describe what a draining member is waiting for."""
     if not section.get("member"):
         return ""
+    if remaining := (section.get("copies") or {}).get("only_here"):
+        return f"handing over what no other member has: {'; '.join(remaining)}"
     if handover := (section.get("copies") or {}).get("handover"):
         if handover["needs_weights"] and handover["sent_bytes"] == handover["total_bytes"]:
             return "handing over this stage's weights of the base model, which no other member has"

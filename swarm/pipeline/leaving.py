@@ -4,13 +4,20 @@ from __future__ import annotations
 
 import logging
 import math
+from collections.abc import Sequence
 from typing import Final
 
 import trio
 
 from murmura.protocols.pipeline.copies.core import Copies
-from murmura.swarm.mode import Handover
+from murmura.swarm.mode import Handover, LastHolderError, NotReadyError, RunContext
+from murmura.swarm.pipeline.copies.base_weights import (
+    depends_on_members,
+    stages_on_disk,
+    weights_text,
+)
 from murmura.swarm.pipeline.copies.copying import Copying
+from murmura.swarm.pipeline.monitoring import Monitor
 from murmura.swarm.pipeline.peer import PipelinePeer
 
 log = logging.getLogger(__name__)
@@ -36,6 +43,54 @@ def handover_problem(peer: PipelinePeer, copying: Copying | None) -> str:
     if copying is not None and _is_only_host(peer) and not _can_copy(copying.core):
         return "no member can take a copy of this node's stage yet"
     return ""
+
+
+async def leave_for_good(
+    context: RunContext,
+    peer: PipelinePeer,
+    copying: Copying | None,
+    monitor: Monitor,
+    left: trio.Event,
+) -> Handover | None:
+    """Pass on what only this node has, and then its stage. It stays if it raises NotReadyError."""
+    if not context.options.host:
+        _refuse_if_any(await _unhosted_weights(context, peer, monitor))
+        return None
+    _check_ready(peer, copying)
+    if copying is None:
+        _refuse_if_any(await _unhosted_weights(context, peer, monitor))
+        return await leave(peer, None, left)
+    try:
+        await copying.pass_on()
+        if copying.core is None:
+            raise NotReadyError("this node has not rejoined the run yet")
+        _refuse_if_any(copying.remaining)
+        _check_ready(peer, copying)
+        return await leave(peer, copying, left)
+    finally:
+        copying.departing = False
+
+
+def _check_ready(peer: PipelinePeer, copying: Copying | None) -> None:
+    if problem := handover_problem(peer, copying):
+        raise NotReadyError(problem)
+
+
+def _refuse_if_any(remaining: Sequence[str]) -> None:
+    if remaining:
+        raise LastHolderError(remaining)
+
+
+async def _unhosted_weights(context: RunContext, peer: PipelinePeer, monitor: Monitor) -> list[str]:
+    """Without an exchange of copies, only a stage's hosts are known to have its base weights."""
+    if not depends_on_members(context):
+        return []
+    ledger = peer.ledger
+    reports = await monitor.ask(set(ledger.view) - {peer.me})
+    safe = {report.stage for report in reports.values()}
+    if ledger.member and ledger.record and ledger.record.step > peer.settings.first_step:
+        safe.add(ledger.member.stage)  # this node stays until a replica has it
+    return [weights_text(stage) for stage in sorted(await stages_on_disk(context) - safe)]
 
 
 async def leave(
@@ -90,14 +145,15 @@ def _copied(peer: PipelinePeer, copying: Copying, stage: int) -> Handover:
     if core is not None and core.handover is not None and core.recipients:
         step = core.handover.round.step
         log.info("stage handed over: step=%d members=%d", step, len(core.recipients))
-        return Handover(stage, step, tuple(core.recipients))
+        return Handover(stage, step, tuple(core.recipients), tuple(copying.remaining))
     # Nobody misses the stage if all stop together, or restart for a recut.
     if core is not None and core.holdings.staying and not peer.ledger.held:
         log.warning(
             "no member has taken this stage's last state, so the run waits for this node;"
             " if it will not take part again, start it once more and use `murmura leave`"
         )
-    return Handover(stage, peer.ledger.tally.step - 1, ())
+    step = peer.ledger.tally.step - 1
+    return Handover(stage, step, (), (f"stage {stage} of step {step:,}", *copying.remaining))
 
 
 def _is_only_host(peer: PipelinePeer) -> bool:

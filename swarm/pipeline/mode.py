@@ -44,14 +44,14 @@ from murmura.swarm.mode import (
 )
 from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.pipeline.copies.copying import Copying
-from murmura.swarm.pipeline.copies.report import copies_status, outlook
+from murmura.swarm.pipeline.copies.report import copies_status, cost_of_forcing, outlook
 from murmura.swarm.pipeline.copies.store import facts_of
 from murmura.swarm.pipeline.copies.transfer import Uploads
 from murmura.swarm.pipeline.export import export_best, export_run, export_stored
 from murmura.swarm.pipeline.final_validation import FinalValidation
 from murmura.swarm.pipeline.generation import Generation
 from murmura.swarm.pipeline.info import MODE
-from murmura.swarm.pipeline.leaving import handover_problem, leave
+from murmura.swarm.pipeline.leaving import leave, leave_for_good
 from murmura.swarm.pipeline.monitoring import Monitor
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.peer_status import hosting_status, membership_status
@@ -332,15 +332,17 @@ class PipelineMode:
                 nursery.start_soon(peer.come_to_rest)
 
     async def hand_over(self) -> Handover | None:
-        if self._peer is None:
+        if self._peer is None or self._monitor is None:
             raise NotReadyError("this node has not started training yet")
-        if problem := handover_problem(self._peer, self._copying):
-            raise NotReadyError(problem)
+        if self._peer.draining or (self._copying is not None and self._copying.departing):
+            raise NotReadyError("this node is leaving already")
         with trio.CancelScope() as self._handing_over:
-            return await leave(self._peer, self._copying, self._left)
+            return await leave_for_good(
+                self._context, self._peer, self._copying, self._monitor, self._left
+            )
         raise NotReadyError("a stop, a pause or a rollback came first")
 
-    def stop_waiting(self) -> None:
+    def stop_waiting(self) -> str | None:
         peer = self._peer
         if peer is None or peer.draining:
             raise NotReadyError("this node is starting or stopping")
@@ -352,6 +354,7 @@ class PipelineMode:
         elif not self._lost_stages:
             raise NotReadyError("the run is not waiting for a member that it can do without")
         self._stops_waiting = True
+        return cost_of_forcing(self._copies) or None
 
     def progress(self) -> Progress:
         peer = self._peer

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import shutil
 from collections.abc import Mapping
+from contextlib import aclosing
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -25,15 +26,21 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.single_file import write_tensors
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode import NotReadyError, RunContext
-from murmura.swarm.pipeline.copies.stored import best_stored, stored_model_state, stored_state
+from murmura.swarm.pipeline.copies.stored import (
+    best_stored,
+    portable_model_untrusted,
+    stored_stages,
+    stored_state,
+)
 from murmura.swarm.pipeline.export import best_parameters
 from murmura.swarm.pipeline.monitoring import Monitor
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.planning.recut import best_cut, present_cut
 from murmura.swarm.pipeline.stage.parts import parameter_specs, part_name
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
-from murmura.swarm.recutting import Gathered
+from murmura.swarm.recutting import Gathered, StoredBeyond
 from murmura.swarm.resources import Resources
+from murmura.swarm.state.checkpoint import Checkpoint
 from murmura.swarm.state.part import Part
 from murmura.swarm.state.portable import (
     adopt_best,
@@ -177,7 +184,7 @@ class StageRecutter:
             )
         return reports
 
-    async def gather(self, cut: Recut, path: Path) -> Gathered:
+    async def gather(self, cut: Recut, path: Path, stored: StoredBeyond) -> Gathered:
         step = reached = self._step
         state = await self._state_at(step) if step else None
         if state is not None:
@@ -185,8 +192,7 @@ class StageRecutter:
         elif self._peer.ledger.record is not None and await self._copy_start(step, path):
             warnings = []
         else:
-            step, copy = await trio.to_thread.run_sync(self._last_complete_copy)
-            warnings = await self._write_with_best(path, step, copy)
+            step, warnings = await self._write_last_copy(path, stored)
             since = f" from step {reached:,}" if reached > step else ""
             warnings.append(
                 f"A stage's host is missing, so the run returns{since} to its last complete copy,"
@@ -242,15 +248,39 @@ class StageRecutter:
             state |= await self._from_hosts(peers, stage, step)
         return state
 
-    def _last_complete_copy(self) -> tuple[int, dict[str, Tensor]]:
-        found = stored_model_state(self._context.folder, self._run)
-        if found is None:
-            raise NotReadyError(
-                "a stage's host is missing, and this node has no complete copy: start that host, or"
-                f" first go back with `murmura amend --rewind {self._run.first_step}`"
-            )
-        step, states = found
-        return step, {name: t for state in states for name, t in portable_state(state).items()}
+    async def _write_last_copy(self, path: Path, stored: StoredBeyond) -> tuple[int, list[str]]:
+        """Write the furthest complete state on any member's disk. Return its step, and warnings."""
+        first_step = self._run.first_step
+        own = await trio.to_thread.run_sync(stored_stages, self._context.folder, self._run)
+        found = await self._portable_untrusted(own)
+        warnings = []
+        async with aclosing(stored(found[0] if found else first_step)) as candidates:
+            async for files in candidates:
+                if further := await self._portable_untrusted(files):
+                    found = further
+                    warnings.append(
+                        f"Step {further[0]:,} was fetched from members. `murmura export --best`"
+                        " will not know the models that were evaluated without this node."
+                    )
+                    break
+        if found is not None:
+            return found[0], warnings + await self._write_with_best(path, *found)
+        if first_step and await self._copy_start(first_step, path):
+            return first_step, []
+        raise NotReadyError(
+            "a stage's host is missing, and no connected member has a complete copy: start that"
+            " host, or any member that has trained with it"
+        )
+
+    async def _portable_untrusted(
+        self, files: list[Checkpoint]
+    ) -> tuple[int, dict[str, Tensor]] | None:
+        """Return the newest complete step among these files, if it is a valid state of this run."""
+        shapes = {}
+        for stage in range(self._peer.settings.stages):
+            specs = await self._resources.compute.run_own(parameter_specs, self._run, stage)
+            shapes[part_name(stage)] = specs
+        return await trio.to_thread.run_sync(portable_model_untrusted, self._run, files, shapes)
 
     async def _from_hosts(self, hosts: list[PeerID], stage: int, step: int) -> Mapping[str, Tensor]:
         resources = self._resources

@@ -16,6 +16,8 @@ from murmura.protocols.ids import RunID
 from murmura.swarm.state.checkpoint import Checkpoint, scan
 
 COPIES: Final = "copies"
+ROWS: Final = "rows"
+"""A group of tensors that only compact copies have."""
 _EXACT: Final = "exact"
 _COMPACT: Final = "compact"
 
@@ -26,4 +28,4 @@ def scan_copies(folder: Path, run: RunID) -> list[Checkpoint]:
 
 
 def is_compact(checkpoint: Checkpoint) -> bool:
-    return checkpoint.folder.parent.parts[-2:] == (COPIES, _COMPACT)
+    return any(tensor.name.startswith(f"{ROWS}/") for tensor in checkpoint.manifest.tensors)

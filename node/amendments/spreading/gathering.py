@@ -1,10 +1,13 @@
-"""Collect the checkpoints of one step from other members, for a rewind."""
+"""Collect the checkpoints of one step from other members, for a rewind or a recut."""
 
 from __future__ import annotations
 
 import hashlib
 import logging
+from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -33,10 +36,13 @@ from murmura.swarm.state.checkpoint import (
     stem_of,
 )
 from murmura.swarm.state.chunks import FetchError
+from murmura.swarm.state.copy_files import scan_copies
 
 log = logging.getLogger(__name__)
 
 SERVICE: Final = "stored"
+COPIES_SERVICE: Final = "copied"
+"""Like `SERVICE`, but also for copies of stages, which earlier releases do not expect."""
 _CALL_S: Final = 280.0
 """A member hashes its checkpoint before it answers."""
 
@@ -68,10 +74,17 @@ class Gathering:
         self._hashing = trio.Lock()
 
     async def answer(self, incoming: Incoming) -> Answer:
+        return await self._offer(incoming, copies=False)
+
+    async def answer_with_copies(self, incoming: Incoming) -> Answer:
+        return await self._offer(incoming, copies=True)
+
+    async def _offer(self, incoming: Incoming, *, copies: bool) -> Answer:
         wanted = decode_untrusted(Wanted, incoming.message)
         is_shared = self._run.shares_steps
         async with self._hashing:
-            found = await trio.to_thread.run_sync(self._find, wanted) if is_shared else None
+            find = partial(self._find, wanted, copies=copies)
+            found = await trio.to_thread.run_sync(find) if is_shared else None
             if found is None or self._allowlist.refuses(incoming.peer):
                 raise Refusal("not-here", "this node does not have that checkpoint")
             try:
@@ -84,7 +97,13 @@ class Gathering:
                 raise Refusal("not-here", "that checkpoint has just expired") from error
         return Answer(encode(Stored(found.manifest.epoch, digest)))
 
-    async def gather(self, phase: str, step: int, into: Path) -> None:
+    async def gather_current(self, step: int, into: Path, donors: Sequence[PeerID]) -> None:
+        phases = await trio.to_thread.run_sync(self._store.checkpoint_folders)
+        await self.gather(next(iter(phases)), step, into, donors)
+
+    async def gather(
+        self, phase: str, step: int, into: Path, donors: Sequence[PeerID] | None = None
+    ) -> None:
         """Download the parts that this node lacks, as far as members have them."""
         parts = await trio.to_thread.run_sync(self._parts, phase)
         async with ComputeThread("gathering") as hashing:
@@ -92,9 +111,10 @@ class Gathering:
             for wanted in (Wanted(phase, part, step) for part in parts):
                 if await trio.to_thread.run_sync(self._find, wanted):
                     continue
-                for peer in await self._transfers.host.peers():
+                peers = await self._transfers.host.peers() if donors is None else donors
+                for service, peer in product((SERVICE, COPIES_SERVICE), peers):
                     try:
-                        await self._fetch(fetcher, peer, wanted, into / folder_name(wanted.part))
+                        await self._fetch(fetcher, peer, service, wanted, into)
                         break
                     except (
                         *CALL_FAILURES,
@@ -105,8 +125,11 @@ class Gathering:
                     ) as error:
                         log.info("checkpoint not fetched: peer=%s reason=%s", peer, error)
 
-    async def _fetch(self, fetcher: FileFetcher, peer: PeerID, wanted: Wanted, into: Path) -> None:
-        answer = await self._caller.call(peer, SERVICE, encode(wanted), deadline_s=_CALL_S)
+    async def _fetch(
+        self, fetcher: FileFetcher, peer: PeerID, service: str, wanted: Wanted, into: Path
+    ) -> None:
+        into /= folder_name(wanted.part)
+        answer = await self._caller.call(peer, service, encode(wanted), deadline_s=_CALL_S)
         stored = decode(Stored, answer.message)
         path = into / (stem_of(stored.epoch, wanted.step) + MANIFEST_SUFFIX)
         await fetcher.fetch(path, stored.manifest, [peer], bytes_max=MANIFEST_BYTES_MAX)
@@ -117,10 +140,11 @@ class Gathering:
     def _parts(self, phase: str) -> tuple[str, ...]:
         return info_of(self._run.mode).checkpoint_parts(self._store.run_in(phase))
 
-    def _find(self, wanted: Wanted) -> Checkpoint | None:
+    def _find(self, wanted: Wanted, *, copies: bool = False) -> Checkpoint | None:
         if wanted.part not in self._parts(wanted.phase):
             return None
         folder = self._store.checkpoint_folders().get(wanted.phase)
         stored = scan(folder, self._run.run_id)[0] if folder else []
+        stored += scan_copies(folder, self._run.run_id) if folder and copies else []
         key = wanted.part, wanted.step
         return next((c for c in stored if (c.manifest.part, c.manifest.version) == key), None)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import outcome
 import trio
 
+from murmura.node.amendments.spreading.member_disks import MemberDisks
 from murmura.node.errors import NodeError, file_error
 from murmura.node.host.identity import verify_signature
 from murmura.node.participation.participation import Participation
@@ -36,11 +38,16 @@ class Holding:
     """
 
     def __init__(
-        self, participation: Participation, caller: Caller, chain: Callable[[], Chain]
+        self,
+        participation: Participation,
+        caller: Caller,
+        chain: Callable[[], Chain],
+        disks: MemberDisks,
     ) -> None:
         self._participation = participation
         self._caller = caller
         self._chain = chain
+        self._disks = disks
         self._preparing = trio.Lock()
 
     async def answer(self, incoming: Incoming) -> Answer:
@@ -63,7 +70,9 @@ class Holding:
             gathered = None
             try:
                 cut = await recutter.propose(stages)
-                gathered = await self._while_held(permit, lambda: recutter.gather(cut, path))
+                stored = partial(self._disks.fetch_beyond, path.with_name("members"))
+                gather = partial(recutter.gather, cut, path, stored)
+                gathered = await self._while_held(permit, gather)
                 return gathered
             except NotReadyError as error:
                 raise NodeError(f"the run was not recut: {error}") from error

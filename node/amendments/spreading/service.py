@@ -10,13 +10,14 @@ import trio
 
 from murmura.node.amendments.spreading import gathering
 from murmura.node.amendments.spreading.holding import Holding
+from murmura.node.amendments.spreading.member_disks import MemberDisks
 from murmura.node.amendments.spreading.phase_files import PhaseFiles
 from murmura.node.amendments.spreading.surveying import Surveying
 from murmura.node.amendments.store import Store
 from murmura.node.host.identity import verify_signature
 from murmura.node.host.logs import DISPLAY
 from murmura.node.participation.participation import Participation
-from murmura.protocols.amendments import hold, standing
+from murmura.protocols.amendments import disks, hold, standing
 from murmura.protocols.amendments.chain import BYTES_MAX, Chain
 from murmura.protocols.amendments.follower import (
     SERVICE,
@@ -79,7 +80,8 @@ class Amendments:
             participation.transfers, participation.allowlist, self._store, self._caller
         )
         self.surveying = Surveying(participation, self._caller)
-        self.holding = Holding(participation, self._caller, lambda: self._core.chain)
+        self.disks = MemberDisks(participation, self._caller, self.gathering)
+        self.holding = Holding(participation, self._caller, lambda: self._core.chain, self.disks)
 
     def _follower(self, chain: Chain) -> Follower:
         return Follower(
@@ -94,6 +96,8 @@ class Amendments:
                 answers = {
                     SERVICE: self._answer,
                     gathering.SERVICE: self.gathering.answer,
+                    gathering.COPIES_SERVICE: self.gathering.answer_with_copies,
+                    disks.SERVICE: self.disks.answer,
                     standing.SERVICE: self.surveying.answer,
                     hold.SERVICE: self.holding.answer,
                 }

@@ -39,6 +39,7 @@ from murmura.node.stored.members import known_members
 from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.amendments.amendment import CONTINUE
 from murmura.protocols.amendments.chain import Chain, Signed
+from murmura.protocols.amendments.disks import Furthest
 from murmura.protocols.amendments.hold import permit_statement
 from murmura.protocols.amendments.standing import Standing, Survey
 from murmura.protocols.errors import RemoteProtocolError
@@ -114,6 +115,12 @@ class _Rewind(click.ParamType[Rewind]):
     help="With --recut: the number of stages. [default: one per member, unless all have replicas]",
 )
 @click.option(
+    "--force",
+    is_flag=True,
+    default=None,
+    help="Restart a pipeline even if members have, or may have, stored a further step.",
+)
+@click.option(
     "--allowlist/--no-allowlist",
     default=None,
     help="Restrict the run to its known members, or lift that.",
@@ -169,6 +176,7 @@ def command(
                 members=_members(store, daemon, given),
                 say=_say,
                 standings=_standings(chain, daemon, given),
+                furthest=_furthest(chain, daemon, given),
                 permit=signer.sign(permit_statement(chain, me)),
             )
             chain = _amend(drafter, _request(given, chain, daemon), signer)
@@ -248,8 +256,20 @@ def _standings(chain: Chain, daemon: Daemon | None, given: dict[str, Any]) -> tu
     continues = given.keys() & _TRAINING_OPTIONS and "rewind" not in given
     if daemon is None or not (continues and chain.original.shares_steps):
         return ()
+    return decode(Survey, _ask(daemon, "survey")).standings
+
+
+def _furthest(chain: Chain, daemon: Daemon | None, given: dict[str, Any]) -> Furthest | None:
+    """Ask what the members have stored, if a pipeline may restart."""
+    may_restart = given.keys() & {*_TRAINING_OPTIONS, "rewind"}
+    if daemon is None or not (may_restart and info_of(chain.run.mode).stages(chain.run)):
+        return None
+    return decode(Furthest, _ask(daemon, "furthest"))
+
+
+def _ask(daemon: Daemon, method: str) -> Any:
     try:
-        answer = daemon("survey")
+        answer = daemon(method)
     except ControlError as error:
         if error.code != "unknown-method":
             raise
@@ -257,7 +277,7 @@ def _standings(chain: Chain, daemon: Daemon | None, given: dict[str, Any]) -> tu
             "the running node has an earlier release, which would discard progress",
             "restart it with `murmura stop` and `murmura run`",
         ) from error
-    return decode(Survey, unpack_untrusted(bytes.fromhex(answer["survey"]))).standings
+    return unpack_untrusted(bytes.fromhex(answer[method]))
 
 
 def _amend(drafter: Drafter, request: Request, key: Identity) -> Chain:

@@ -67,6 +67,7 @@ def command_table(participation: Participation) -> dict[str, Handler]:
         "amended": commands.amended,
         "gather": commands.gather,
         "survey": commands.survey,
+        "furthest": commands.furthest,
         "recut": commands.recut,
         **generation_commands(participation),
         **replacing_commands(participation),
@@ -301,6 +302,10 @@ class _Commands:
         """Return the positions of this node and the members, as hex-encoded msgpack."""
         survey = await self._amendments.surveying.survey()
         return {"survey": msgpack.packb(encode(survey)).hex()}
+
+    async def furthest(self, params: Params) -> dict[str, Any]:
+        """Return how far the disks of a pipeline's members reach, as hex-encoded msgpack."""
+        return {"furthest": msgpack.packb(encode(await self._amendments.disks.furthest())).hex()}
 
     async def recut(self, params: Params) -> dict[str, Any]:
         """Hold the run, write its state, and return a new cut as hex-encoded msgpack."""

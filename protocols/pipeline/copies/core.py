@@ -21,6 +21,7 @@ from typing import Final, assert_never
 from murmura.protocols.core import Received, Send, Tick
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.backoff import Backoff
+from murmura.protocols.pipeline.copies.departure import Departure
 from murmura.protocols.pipeline.copies.events import (
     Capture,
     Captured,
@@ -77,6 +78,7 @@ class Copies:
         rng: random.Random,
     ) -> None:
         self.waiting = Waiting()
+        self.departure = Departure()
         self.forced = False
         """The operator has ended the wait for missing hosts."""
         self.handover: Copy | None = None
@@ -104,7 +106,9 @@ class Copies:
     def is_paced(self) -> bool:
         """Whether activations need the link."""
         holdings = self.holdings
-        hands_over = any(inventory.handover for inventory in holdings.inventories.values())
+        hands_over = any(
+            found.handover or found.for_good for found in holdings.inventories.values()
+        )
         return not (holdings.lost or hands_over or self._is_finished)
 
     @property
@@ -136,13 +140,12 @@ class Copies:
     @property
     def needs_weights(self) -> bool:
         """Whether this member's handover waits for another to download its pretrained weights."""
-        return self._situation.built in self.holdings.leaving_weights
+        return bool(self.departure.weights)
 
     @property
     def weights_to_fetch(self) -> list[int]:
         """The stages whose pretrained weights this member should download. One member is enough."""
-        is_chosen = not self._situation.leaving and all(self._me < p for p in self.holdings.staying)
-        return self.holdings.leaving_weights if is_chosen else []
+        return self.departure.weights_to_fetch
 
     @property
     def is_handed_over(self) -> bool:
@@ -203,6 +206,7 @@ class Copies:
         self.holdings = self._holdings()
         self._rounds.look(now_s, self.holdings)
         self.waiting.look(now_s, self.holdings)
+        self.departure.look(now_s, self.holdings)
         self._note_finishing(now_s)
         return [*effects, *self._tell(now_s, sorted(others))]
 
@@ -218,10 +222,10 @@ class Copies:
             copies=tuple(sorted(self._held)[-COPIES_MAX:]),
             built=self._situation.built,
             synced=self._situation.synced,
-            busy=bool(self._downloads or self._capturing),
-            leaving=self._situation.leaving,
+            busy=bool(self._downloads or self._capturing or self._situation.fetches_weights),
+            leaving=self._situation.leaving or self._situation.departing,
             handover=self.handover,
-            for_good=self._for_good,
+            for_good=self._for_good or self._situation.departing,
             weights=self._situation.weights,
             forced=self.forced,
             next_step=self._rounds.next_step,

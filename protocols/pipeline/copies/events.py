@@ -28,7 +28,11 @@ class Situation:
     state_bytes: int = 0
     weights: tuple[int, ...] = ()
     """See `Inventory`."""
+    fetches_weights: bool = False
+    """Its download of a leaving member's base weights is advancing."""
     leaving: bool = False
+    departing: bool = False
+    """It still takes part, but leaves for good once it is no longer the last holder of anything."""
     step_s: float = 0.0
     """The duration of a step; 0 if it is unknown."""
     link_bytes_per_s: float = ASSUMED_BYTES_PER_S

@@ -76,12 +76,13 @@ class Holdings:
 
     @cached_property
     def leaving_weights(self) -> list[int]:
-        """The stages whose pretrained weights would leave for good with their hosts."""
+        """The stages whose pretrained weights would leave for good with their last holders."""
         inventories = self.inventories.values()
         kept = {stage for found in inventories if not found.leaving for stage in found.weights}
         members = self.situation.record.members
         leaving = {m.stage for m in members if self.inventories.get(m.peer, Inventory()).for_good}
-        return sorted(leaving - kept)
+        leaving.update(stage for found in inventories if found.for_good for stage in found.weights)
+        return sorted(leaving.intersection(range(self.settings.stages)) - kept)
 
     def hosts(self, stage: int) -> list[PeerID]:
         return [member.peer for member in self.situation.record.view.replicas(stage)]

@@ -95,12 +95,12 @@ class Inventory:
     synced: bool = False
     """It has the current state of that stage."""
     busy: bool = False
-    """It is writing or downloading a copy."""
+    """It is writing or downloading a copy, or taking over pretrained weights."""
     leaving: bool = False
     handover: Copy | None = None
     """The last state of a leaving sender, which the others download at once."""
     for_good: bool = False
-    """It also waits until another member has its stage's pretrained weights."""
+    """It also waits until staying members have all of its pretrained weights."""
     weights: Annotated[tuple[Stage, ...], Size(0, 1024)] = ()
     """The stages whose pretrained weights the sender, or the Hub, can supply."""
     forced: bool = False

@@ -12,6 +12,23 @@ from murmura.swarm.mode import RunContext
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
 
 
+def depends_on_members(context: RunContext) -> bool:
+    """Tell whether the base model is divided among the members, and has no other source."""
+    run = context.run
+    return bool(run.settings(PipelineSpec).weights_sha256) and not run.model.published
+
+
+def weights_text(stage: int) -> str:
+    return f"the base weights of stage {stage}"
+
+
+async def stages_on_disk(context: RunContext) -> set[int]:
+    """Return the stages whose weights this node has, also from before its last start."""
+    has = context.has_weights
+    stages = range(context.run.settings(PipelineSpec).stages)
+    return {stage for stage in stages if has and await has(stage_cut(context.run, stage))}
+
+
 class BaseWeights:
     """Calls `ended` after each download, during which the node shows that it is syncing."""
 
@@ -25,6 +42,13 @@ class BaseWeights:
         self._context = context
         self._ended = ended
         self._download: tuple[int, trio.CancelScope] | None = None
+
+    @property
+    def is_advancing(self) -> bool:
+        return self._download is not None and self._context.is_downloading()
+
+    async def scan(self) -> None:
+        self.stages.update(await stages_on_disk(self._context))
 
     def want(self, stages: Sequence[int], nursery: trio.Nursery) -> None:
         """Download one of these stages, and cancel the download of any other."""

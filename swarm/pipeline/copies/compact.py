@@ -7,20 +7,22 @@ arXiv:1804.04235).
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 import torch
 from torch import Tensor
 
+from murmura.protocols.frames import TensorSpec
 from murmura.swarm.export.stored_model import parameters_of
 from murmura.swarm.hosting.adamw8 import decode_moment, encode_moment
 from murmura.swarm.hosting.flat import FlatLayout
 from murmura.swarm.hosting.module import BUFFERS, PARAMETERS, SCALARS, STEP
+from murmura.swarm.state.copy_files import ROWS
+from murmura.swarm.state.manifest import NamedSpec
 
 _FIRST: Final = "exp_avg"
 _SECOND: Final = "exp_avg_sq"
-_ROWS: Final = "rows"
 _COLUMNS: Final = "columns"
 
 
@@ -38,7 +40,7 @@ def compact(state: Mapping[str, Tensor], *, rounded: bool) -> dict[str, Tensor]:
         rows = matrix.mean(dim=1)
         rows /= rows.mean().clamp(min=torch.finfo(rows.dtype).tiny)
         found[f"{PARAMETERS}/{name}"] = parameter.bfloat16() if rounded else parameter
-        found[f"{_ROWS}/{name}"] = rows.bfloat16()
+        found[f"{ROWS}/{name}"] = rows.bfloat16()
         found[f"{_COLUMNS}/{name}"] = matrix.mean(dim=0).bfloat16()
     return found
 
@@ -50,7 +52,7 @@ def expand(tensors: Mapping[str, Tensor], dtype: torch.dtype, state_bits: int) -
     second = torch.empty(layout.elements, dtype=dtype)
     for name, view in layout.views(second).items():
         product = torch.outer(
-            tensors[f"{_ROWS}/{name}"].float(), tensors[f"{_COLUMNS}/{name}"].float()
+            tensors[f"{ROWS}/{name}"].float(), tensors[f"{_COLUMNS}/{name}"].float()
         )
         _as_matrix(view).copy_(product.abs_())
     state = _unchanged(tensors)
@@ -72,10 +74,20 @@ def state_shapes(
         shapes[f"{PARAMETERS}/{name}"] = shape
         if is_compact:
             rows, columns = _as_matrix(torch.empty(shape, device="meta")).shape
-            shapes |= {f"{_ROWS}/{name}": (rows,), f"{_COLUMNS}/{name}": (columns,)}
+            shapes |= {f"{ROWS}/{name}": (rows,), f"{_COLUMNS}/{name}": (columns,)}
         else:
             shapes |= {f"{_FIRST}/{name}": shape, f"{_SECOND}/{name}": shape}
     return shapes
+
+
+def is_state_of(
+    tensors: Iterable[NamedSpec], parameters: Mapping[str, TensorSpec], *, is_compact: bool
+) -> bool:
+    """Tell whether these tensors have the names and shapes of a state with these parameters."""
+    shapes = {name: spec.shape for name, spec in parameters.items()}
+    others = f"{BUFFERS}/", f"{SCALARS}/"
+    found = {t.name: t.shape for t in tensors if not t.name.startswith(others)}
+    return found == state_shapes(shapes, is_compact=is_compact)
 
 
 def _unchanged(state: Mapping[str, Tensor]) -> dict[str, Tensor]:

@@ -40,7 +40,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.mode import RunContext
 from murmura.swarm.models.footprint import optimizer_vectors
 from murmura.swarm.pipeline.copies.author import Author
-from murmura.swarm.pipeline.copies.base_weights import BaseWeights
+from murmura.swarm.pipeline.copies.base_weights import BaseWeights, depends_on_members, weights_text
 from murmura.swarm.pipeline.copies.store import CopyStore, StoredCopy
 from murmura.swarm.pipeline.copies.transfer import Downloads, Uploads
 from murmura.swarm.pipeline.recovery.rollback import Member, Rollback
@@ -83,6 +83,8 @@ class Copying:
         """None until this node is a member."""
         self.held: dict[Copy, StoredCopy] = {}
         self.problem = ""
+        self.departing = False
+        """See `Situation`."""
         self.uploads = uploads
         self.endpoint = Endpoint(self._answer, lambda sender: SHORT)
         self._context = context
@@ -113,6 +115,24 @@ class Copying:
         self.observe()
         if self._copied is not None:
             await self._copied.wait()
+
+    async def pass_on(self) -> None:
+        """Set `departing`. Return once this node is the last holder of nothing, or that has failed."""
+        await self._weights.scan()
+        self.departing = True
+        self.observe()
+        await self.until(
+            lambda core: not (self.remaining and core.holdings.staying) or core.departure.is_stalled
+        )
+
+    @property
+    def remaining(self) -> list[str]:
+        """What only this departing member has, besides the state of its own stage."""
+        if self.core is None:
+            return []
+        departure = self.core.departure
+        stages = departure.weights if depends_on_members(self._context) else []
+        return [*map(weights_text, stages), *map(_copy_text, departure.copies)]
 
     async def hand_over(self, seconds: float) -> None:
         """Pass on the state of a stage at rest. Return once members have it, or if none can take it."""
@@ -151,6 +171,7 @@ class Copying:
         rng = random.Random(context.rng.getrandbits(64))
         async with trio.open_nursery() as self._nursery:
             self.core = core = Copies(context.me, self._peer.settings, situation, self.held, rng)
+            self._nursery.start_soon(self._weights.scan)
             try:
                 while True:
                     self.observe()
@@ -183,7 +204,9 @@ class Copying:
             state=self._steps.get(hosted.version) if hosted is not None else None,
             state_bytes=int(vectors * hosted.flat.nbytes) if hosted is not None else 0,
             weights=tuple(sorted(self._weights.stages)),
+            fetches_weights=self._weights.is_advancing,
             leaving=self._peer.draining,
+            departing=self.departing,
             step_s=self._step_s() or min(filter(None, earlier_s), default=0.0),
             link_bytes_per_s=self.uploads.pacer.bytes_per_s,
         )
@@ -300,3 +323,8 @@ class Copying:
                 core.waiting.step,
             )
             await peer.rollback.order(record)
+
+
+def _copy_text(copy: Copy) -> str:
+    which = "the best model" if copy.form == "best" else f"step {copy.round.step:,}"
+    return f"stage {copy.stage} of {which}"

@@ -8,7 +8,7 @@ from murmura.protocols.pipeline.copies.core import Copies
 from murmura.protocols.pipeline.copies.messages import Copy
 from murmura.protocols.pipeline.holders import Holders
 from murmura.protocols.pipeline.member import Ledger
-from murmura.protocols.shown import duration
+from murmura.protocols.shown import counted, duration
 from murmura.swarm.pipeline.copies.copying import Copying
 
 
@@ -52,6 +52,7 @@ def copies_status(
                 for stage in holdings.lost
             ],
             "wait_seconds": None if core.wait_s is None else round(core.wait_s),
+            "only_here": copying.remaining,
             "handover": core.handover and _handover_row(copying, core, core.handover),
         },
     }
@@ -64,6 +65,17 @@ def outlook(core: Copies) -> str:
     when = f"in {duration(core.wait_s)} " if core.wait_s >= 1 else ""
     condition = "" if core.waiting.is_replaced else ", if a replacement is ready"
     return f"{when}the run returns to step {core.waiting.step:,}{condition}"
+
+
+def cost_of_forcing(core: Copies | None) -> str:
+    """Say what is lost if the run stops waiting for its missing members."""
+    if core is None:
+        return "any steps that only the missing members have stored"
+    if core.wait_s is None:
+        return ""
+    step = core.waiting.step
+    lost = counted(core.holdings.situation.record.step - step, "step")
+    return f"{lost} of training: the run returns to step {step:,}"
 
 
 def _stage_row(core: Copies, stage: int, ages: dict[int, float]) -> dict[str, Any]:

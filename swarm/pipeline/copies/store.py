@@ -24,8 +24,8 @@ from murmura.protocols.pipeline.copies.messages import Certificate, Copy, Form
 from murmura.protocols.pipeline.view import Record
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.protocols.validation import Validation
-from murmura.swarm.hosting.module import BUFFERS, SCALARS, STEP
-from murmura.swarm.pipeline.copies.compact import state_shapes
+from murmura.swarm.hosting.module import STEP
+from murmura.swarm.pipeline.copies.compact import is_state_of
 from murmura.swarm.pipeline.stage.parts import part_name
 from murmura.swarm.state import checkpoint as files
 from murmura.swarm.state.best_files import BestPart
@@ -178,12 +178,12 @@ def _tensors_untrusted(
         tensor = reader.read(name)
         check_finite_untrusted(tensor, "a tensor")
         found.append(NamedSpec(name, spec_of(tensor).dtype, tuple(tensor.shape)))
-    expected = {name: spec.shape for name, spec in parameters.items()}
-    if copy.form != "best":
-        expected = state_shapes(expected, is_compact=copy.form == "compact")
-    others = () if copy.form == "best" else (f"{BUFFERS}/", f"{SCALARS}/")
-    if {t.name: t.shape for t in found if not t.name.startswith(others)} != expected:
+    if copy.form == "best":
+        fits = {t.name: t.shape for t in found} == {n: spec.shape for n, spec in parameters.items()}
+    else:
+        fits = is_state_of(found, parameters, is_compact=copy.form == "compact")
+    if not fits:
         raise RemoteProtocolError("its tensors are not those of the stage")
-    if STEP in expected and int(reader.read(STEP)) != copy.round.step:
+    if copy.form != "best" and int(reader.read(STEP)) != copy.round.step:
         raise RemoteProtocolError("it is the state of another step")
     return tuple(found)

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
 import torch
 from torch import Tensor
 
+from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import leads_to
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError
 from murmura.protocols.validation import Validation
-from murmura.swarm.pipeline.copies.compact import expand
+from murmura.swarm.pipeline.copies.compact import expand, is_state_of
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_record
 from murmura.swarm.pipeline.stage.parts import part_name
 from murmura.swarm.state.best_files import BestPart
@@ -24,6 +25,8 @@ from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint
 from murmura.swarm.state.copy_files import is_compact
 from murmura.swarm.state.inventory import inventory_of
+from murmura.swarm.state.portable import is_usable, portable_specs, portable_state
+from murmura.swarm.state.snapshot import expected_specs
 
 log = logging.getLogger(__name__)
 
@@ -38,13 +41,47 @@ def stored_state(
 
 def stored_model_state(folder: Path, run: RunSpec) -> tuple[int, list[dict[str, Tensor]]] | None:
     """Return the newest step of which the run's directory has all stages, and their states."""
-    found = stored_stages(folder, run)
+    return model_state(run, stored_stages(folder, run))
+
+
+def model_state(
+    run: RunSpec, found: list[Checkpoint]
+) -> tuple[int, list[dict[str, Tensor]]] | None:
+    """Like `stored_model_state`, among these checkpoints and copies."""
     stages = range(pipeline_of(run).stages)
     for step in complete_steps(found, len(stages)):
         states = [state for s in stages if (state := _first_intact(run, found, s, step))]
         if len(states) == len(stages):
             return step, states
     return None
+
+
+def portable_model_untrusted(
+    run: RunSpec, found: list[Checkpoint], parameters: Mapping[str, Mapping[str, TensorSpec]]
+) -> tuple[int, dict[str, Tensor]] | None:
+    """Like `model_state`, as in `swarm.state.portable`. None if training cannot continue from it.
+
+    Args:
+      parameters: those of each stage, by its part's name.
+    """
+    fitting = [
+        c
+        for c in sorted(found, key=is_compact)
+        if is_state_of(
+            c.manifest.tensors, parameters.get(c.manifest.part, {}), is_compact=is_compact(c)
+        )
+    ]
+    try:
+        if (model := model_state(run, fitting)) is None:
+            return None
+        state = {name: t for stage in model[1] for name, t in portable_state(stage).items()}
+    except (RuntimeError, ValueError, IndexError) as error:  # scales or types that do not fit
+        log.warning("a stored state is invalid: %s", error)
+        return None
+    expected = portable_specs(
+        {n: spec for specs in parameters.values() for n, spec in specs.items()}
+    )
+    return (model[0], state) if expected_specs(state) == expected and is_usable(state) else None
 
 
 def best_stored(folder: Path, run: RunSpec, known: Validation) -> Validation:

@@ -46,7 +46,11 @@ class Superseded:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        return (_notice(self._kept.as_in(self._checkpoints.abandoned)),) if self._kept else ()
+        """The latest loss and the largest one, which lasts for as long as its checkpoint."""
+        stored = self._checkpoints.abandoned
+        latest = self._kept and self._kept.as_in(stored)
+        largest = max(stored, key=lambda item: item.steps, default=None)
+        return tuple(_notice(item) for item in dict.fromkeys((latest, largest)) if item)
 
     def follow(self, record: Record, came_with: Record | None) -> None:
         """Take the run's newest record, and the newest one that was on disk."""
@@ -77,7 +81,7 @@ class Superseded:
             steps = 0 if shared is None else checkpoint.manifest.version - shared
             if steps >= self._steps_min and (part := await _loaded(self._checkpoints, checkpoint)):
                 self._kept = await self._checkpoints.abandon(part, compute, steps=steps)
-                log.warning("%s", *self.warnings)
+                log.warning("%s", self.warnings[0])
 
 
 def _notice(item: Abandoned) -> str:
