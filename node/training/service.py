@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from murmura.node.amendments.discarded import discarded_notice
 from murmura.node.errors import ControlError, NodeError
 from murmura.node.export.options import (
     NEWEST_IS_BEST,
@@ -118,6 +119,7 @@ class TrainingService:
         self._endpoints = participation.phase_endpoints(mode.limits)
         self._running = trio.CancelScope()
         self._has_drained = False
+        self._discarded = ""
         self._ending = Ending(
             self._files.run,
             participation.membership.folder,
@@ -167,6 +169,8 @@ class TrainingService:
             await self._files.end.wait()
             self._refused = ""
         machine.lifecycle.needs_state(self.name, "starting to train")
+        folder = participation.membership.folder
+        self._discarded = await trio.to_thread.run_sync(discarded_notice, folder, run)
         async with (
             open_resources(
                 machine.host,
@@ -297,7 +301,8 @@ class TrainingService:
             jump := history.jump_problem(has_owner=bool(run.security.owner_key))
         ):
             progress = dataclasses.replace(progress, problems=(*progress.problems, jump))
-        if warnings := tuple(filter(None, (*history.warnings, self._files.completion))):
+        notices = (*history.warnings, self._files.completion, self._discarded)
+        if warnings := tuple(filter(None, notices)):
             progress = dataclasses.replace(progress, warnings=(*progress.warnings, *warnings))
         if progress.finished is None:
             at_end = progress.steps is not None and progress.step == progress.steps

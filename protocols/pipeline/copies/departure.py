@@ -1,7 +1,7 @@
 """Before a member leaves for good, the others download whatever only it has.
 
 One member is enough for base weights. While no download advances, further ones try in turn, and in
-the end the leaver gives up and stays.
+the end the leaver gives up.
 """
 
 from __future__ import annotations
@@ -53,13 +53,15 @@ class Departure:
 
 def _last_copies(holdings: Holdings) -> Iterator[Copy]:
     for alike in _needed(holdings):
-        holders = {peer for copy in alike for peer in holdings.holders[copy]}
+        holders = {peer for copy in alike for peer in holdings.holders.get(copy, ())}
         if holdings.me in holders and holders.isdisjoint(holdings.staying):
             yield alike[-1]
 
 
 def _needed(holdings: Holdings) -> Iterator[list[Copy]]:
     """Yield groups of interchangeable copies. While all stages have hosts, those write new ones."""
+    if (handover := holdings.inventories[holdings.me].handover) is not None:
+        yield [handover]
     for stage in range(holdings.settings.stages):
         yield holdings.best(stage)
         if stage in holdings.lost:

@@ -132,7 +132,8 @@ class Copying:
             return []
         departure = self.core.departure
         stages = departure.weights if depends_on_members(self._context) else []
-        return [*map(weights_text, stages), *map(_copy_text, departure.copies)]
+        copies = (copy for copy in departure.copies if copy != self.core.handover)
+        return [*map(weights_text, stages), *map(_copy_text, copies)]
 
     async def hand_over(self, seconds: float) -> None:
         """Pass on the state of a stage at rest. Return once members have it, or if none can take it."""
@@ -140,7 +141,11 @@ class Copying:
         self.observe()
         self._feed(HandoverWanted(trio.current_time(), seconds))
         await self.until(
-            lambda core: core.is_handed_over or not (core.holdings.staying and core.can_hand_over)
+            lambda core: (
+                core.is_handed_over
+                or (self.departing and core.departure.is_stalled)
+                or not (core.holdings.staying and core.can_hand_over)
+            )
         )
 
     async def until(self, condition: Callable[[Copies], object]) -> None:

@@ -1,0 +1,142 @@
+"""The end of a run is a stored fact: real daemons that restart after it."""
+
+import json
+import shutil
+
+import pytest
+import trio
+from safetensors.torch import load_file
+
+from benchmarks.week.kinds import KINDS, Run
+from benchmarks.week.world.world import play
+from murmura.swarm.export.identity import model_hash
+from murmura.swarm.state.final import FINAL
+
+pytestmark = pytest.mark.slow
+
+PIPELINE = "pipeline, replicas"
+
+
+def short_run(world, kind):
+    return Run(world, KINDS[kind].with_keys({"training.steps": 4 if "pipeline" in kind else 16}))
+
+
+def job(path):
+    return f"--export {path} --exit-when-done"
+
+
+def weights(path):
+    (file,) = path.glob("*.safetensors") if path.is_dir() else (path,)
+    return file.read_bytes()
+
+
+async def finish_jobs(world, kind):
+    """Return the owner, and the path of its export."""
+    flags = {name: job(world.node(name).files / "model") for name in "ab"}
+    nodes = await short_run(world, kind).start(**flags)
+    await world.until(lambda: all(node.exit_code == 0 for node in nodes))
+    return nodes[0], nodes[0].files / "model"
+
+
+@pytest.mark.parametrize(
+    ("kind", "has_record"),
+    [
+        pytest.param(PIPELINE, True, marks=pytest.mark.guard),
+        (PIPELINE, False),
+        ("collective", True),
+        ("collective", False),
+        ("gossip", True),
+        ("gossip", False),
+    ],
+)
+def test_a_job_that_is_repeated_alone_writes_the_same_model_and_exits(kind, has_record):
+    async def scenario(world):
+        owner, first = await finish_jobs(world, kind)
+        if not has_record:  # as after an earlier release
+            next(owner.state_dir.rglob(FINAL)).unlink()
+        for node in world.nodes.values():
+            again = node.files / "again"
+            node.start(node.line.replace("files/model", "files/again"))
+            await world.until(lambda node=node: node.exit_code == 0, 200)
+            assert weights(again) == weights(first)
+            assert not any("not the final model" in line for line in node.log)
+
+    play(scenario)
+
+
+def test_the_host_of_one_stage_completes_its_job_alone_only_while_its_export_is_intact():
+    async def scenario(world):
+        owner, path = await finish_jobs(world, "pipeline, all weights")
+        final = weights(path)
+        owner.start()
+        await world.until(lambda: owner.exit_code == 0, 60)
+        (path / "model.safetensors").write_bytes(final[:100])
+        owner.start()
+        assert not await world.within(60, lambda: not owner.is_running)
+        world.node("b").start()
+        await world.until(lambda: owner.exit_code == 0)
+        assert weights(path) == final
+
+    play(scenario)
+
+
+def test_the_next_run_starts_without_the_other_hosts_of_a_finished_pipeline():
+    async def scenario(world):
+        owner, member = await short_run(world, PIPELINE).start(a="", b="--follow")
+        await world.until(lambda: owner.progress.finished and member.progress.finished)
+        await owner.stop()
+        await member.stop()
+        owner.start()
+        await world.until(lambda: owner.progress.finished, 60)
+        second = Run(world, KINDS["gossip"], "second")
+        await second.write(owner)
+        await owner.output(f"team add {second.file}")
+        await world.until(lambda: owner.status().get("run", {}).get("name") == "second", 100)
+
+    play(scenario)
+
+
+def test_after_an_amendment_only_the_new_final_model_replaces_the_export_unasked():
+    async def scenario(world):
+        owner, path = await finish_jobs(world, "collective")
+        first = weights(path)
+        await owner.output("amend --rewind 0 --steps 64")
+        owner.start()
+        await world.until(lambda: owner.step)
+        refusal = await owner.murmura(f"export {path}")
+        assert "has the complete model of step 16" in refusal.stderr
+        assert (refusal.code, weights(path)) == (1, first)
+        copy = shutil.copy(path, owner.files / "copy")
+        assert json.loads(await owner.output(f"export {copy} --force --json"))["step"] < 16
+        await world.until(lambda: owner.exit_code == 0)
+        assert weights(path) != first
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("mode", ["collective", "gossip"])
+def test_a_member_that_finished_alone_records_the_teams_model_once_they_meet(mode):
+    def recorded(nodes):
+        return {node.status()["services"][mode]["final_sha256"] for node in nodes}
+
+    async def scenario(world):
+        nodes = await Run(world, KINDS[mode]).start(a="", b="", c="")
+        await world.until(lambda: all(node.step > 8 for node in nodes))
+        world.internet.partition("c")
+        await world.until(lambda: all(node.progress.finished for node in nodes))
+        await trio.sleep(5)
+        assert len(recorded(nodes) - {None}) == 2
+        world.internet.partition()
+        await world.until(lambda: len(recorded(nodes)) == 1)
+        await nodes[2].kill()
+        for node in nodes:
+            await node.output(f"export {node.files}/model")
+        assert (
+            len(
+                {model_hash(load_file(node.files / "model")) for node in nodes}
+                | recorded(nodes[:1])
+            )
+            == 1
+        )
+
+    play(scenario)

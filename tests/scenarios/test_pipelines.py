@@ -1,0 +1,205 @@
+"""Recuts, departures and exports of pipelines whose members come and go: real daemons."""
+
+import json
+import shutil
+from errno import ENOSPC
+from unittest import mock
+
+import pytest
+import trio
+
+from benchmarks.week.kinds import KINDS, Run
+from benchmarks.week.world.world import play
+from murmura.swarm.files.sparse_model import SparseModel
+
+pytestmark = pytest.mark.slow
+
+LONG = {"training.steps": 500}
+TWO_STAGES = KINDS["pipeline, replicas"].with_keys(LONG)
+THREE_STAGES = KINDS["pipeline"].with_keys(LONG)
+
+
+def copies(node):
+    return node.status().get("services", {}).get("pipeline", {}).get("copies") or {}
+
+
+def copied_step(node):
+    return copies(node).get("step") or 0
+
+
+async def exported(node):
+    """Return the step and the adapters of a new export."""
+    path = node.files / "export"
+    facts = json.loads(await node.output(f"export {path} --json"))
+    return facts["step"], (path / "adapter_model.safetensors").read_bytes()
+
+
+async def recut(node, flags):
+    return json.loads(await node.output(f"amend --recut {flags} --json"))["amendments"][-1]
+
+
+async def train_without_the_owner(world):
+    """Return the owner, which is back alone, and a stopped member that has trained further."""
+    run = Run(world, TWO_STAGES)
+    owner, member = await run.start(a="--stage 0", b="--stage 1")
+    await world.until(lambda: copied_step(owner))
+    await owner.stop()
+    away = member.step
+    await run.join(world.node("c"), member, f"--model {owner.files}/first-base")
+    await world.until(lambda: copied_step(member) > away + 1)
+    await member.stop()
+    await world.node("c").stop()
+    owner.start()
+    await trio.sleep(15)
+    return owner, member
+
+
+@pytest.mark.parametrize(
+    "case", [pytest.param("waiting", marks=pytest.mark.guard), "paused", "compact"]
+)
+def test_a_recut_by_an_owner_who_was_away_takes_the_members_state(case, monkeypatch):
+    if case == "compact":
+        monkeypatch.setattr("murmura.protocols.pipeline.copies.core.EXACT_ROUND_S", 0.0)
+
+    async def scenario(world):
+        owner, member = await train_without_the_owner(world)
+        step, _ = await exported(member)
+        member.start()
+        await trio.sleep(10)
+        if case == "paused":
+            await member.output("pause")
+        await trio.sleep(20)
+        assert (await recut(owner, "--stages 1"))["step"] == step
+        await world.until(lambda: owner.step > step)
+
+    play(scenario)
+
+
+def test_an_owner_who_is_back_alone_recuts_only_by_force():
+    async def scenario(world):
+        owner, member = await train_without_the_owner(world)
+        refusal = await owner.murmura("amend --recut --stages 1")
+        assert refusal.code != 0
+        assert f"{member.peer_id.short} may have continued" in refusal.stderr
+        step, _ = await exported(owner)
+        assert (await recut(owner, "--stages 1 --force"))["step"] == step
+        member.start()
+        await world.until(lambda: member.progress.in_run)
+        assert "amend --rewind" in " ".join(member.progress.warnings)
+
+    play(scenario)
+
+
+def test_a_recut_does_not_go_behind_a_state_that_it_cannot_fetch():
+    async def scenario(world):
+        owner, member = await train_without_the_owner(world)
+        lost = (await exported(member))[0] - (await exported(owner))[0]
+        member.start()
+        await trio.sleep(30)
+        for file in member.state_dir.glob("runs/*/checkpoints/copies/exact/stage+0/*.safetensors"):
+            file.write_bytes(bytes(file.stat().st_size))
+        refusal = await owner.murmura("amend --recut --stages 1")
+        assert refusal.code != 0
+        assert f"lose {lost} steps" in refusal.stderr
+        assert "steps discarded" in (await recut(owner, "--stages 1 --force"))["summary"]
+
+    play(scenario)
+
+
+async def leave_and_vanish(node):
+    await node.output("leave")
+    await node.stop()
+    for folder in (node.state_dir, node.files):
+        shutil.rmtree(folder)
+
+
+@pytest.mark.parametrize("order", [pytest.param("ca", marks=pytest.mark.guard), "ac", "ab"])
+def test_two_members_leave_with_base_weights_and_replacements_continue(order):
+    async def scenario(world):
+        run = Run(world, THREE_STAGES)
+        nodes = await run.start(a="", b="", c="")
+        (survivor,) = (node for node in nodes if node.name not in order)
+        await world.until(lambda: all(map(copied_step, nodes)))
+        first, second = map(world.node, order)
+        await leave_and_vanish(first)
+        if first is nodes[0]:  # whoever took over its weights must remember them
+            await second.stop()
+            second.start()
+            await world.until(lambda: copied_step(second))
+            await trio.sleep(20)
+        await leave_and_vanish(second)
+        step = survivor.step
+        for name in "de":
+            await run.join(world.node(name), survivor)
+        await world.until(lambda: survivor.step > step, 200)
+        assert not survivor.progress.warnings
+
+    play(scenario)
+
+
+def test_a_member_stays_and_trains_while_nobody_can_take_its_base_weights():
+    async def scenario(world):
+        owner, member = await Run(world, TWO_STAGES).start(a="--stage 0", b="--stage 1")
+        await world.until(lambda: copied_step(member))
+        with mock.patch.object(SparseModel, "fetch_stage", side_effect=OSError(ENOSPC, "full")):
+            refusal = await owner.murmura("leave")
+        assert refusal.code == 1
+        assert "the base weights of stage 0" in refusal.stderr
+        step = owner.step
+        await world.until(lambda: owner.step > step)
+        await owner.output("leave")
+
+    play(scenario)
+
+
+def test_leave_fails_if_nobody_can_store_the_stage():
+    async def scenario(world):
+        owner, member = await Run(world, TWO_STAGES).start(a="--stage 0", b="--stage 1")
+        await world.until(lambda: 0 < copied_step(owner) < owner.step)
+        world.disks.full.add(owner.state_dir)
+        refusal = await member.murmura("leave")
+        assert refusal.code == 1
+        assert "stage 1 of" in refusal.stderr
+
+    play(scenario)
+
+
+@pytest.mark.guard
+def test_the_state_of_a_recut_is_exported_by_a_waiting_paused_or_stopped_node():
+    async def scenario(world):
+        owner, *others = await Run(world, THREE_STAGES).start(a="", b="", c="")
+        await world.until(lambda: owner.step >= 2)
+        step = (await recut(owner, "--stages 2"))["step"]
+        for node in others:
+            await node.kill()
+        await world.until(lambda: "amendment applied: number=1" in owner.log)
+        await trio.sleep(15)
+        waiting = await exported(owner)
+        assert waiting[0] == step
+        await owner.output("pause")
+        await trio.sleep(15)
+        assert await exported(owner) == waiting
+        await owner.stop()
+        assert await exported(owner) == waiting
+
+    play(scenario)
+
+
+def test_giving_up_a_host_says_what_is_lost_and_the_warning_outlasts_a_restart():
+    async def scenario(world):
+        run = Run(world, THREE_STAGES)
+        owner, _, lost = await run.start(a="", b="", c="")
+        await world.until(lambda: 0 < copied_step(owner) < owner.step - 1)
+        await lost.kill()
+        await world.until(lambda: copies(owner).get("wait_seconds") is not None)
+        assert lost.peer_id.short in owner.progress.waiting_for
+        said = json.loads(await owner.output("resume --force --json"))["lost"]
+        assert f"returns to step {copied_step(owner)}" in said
+        await run.join(world.node("d"), owner)
+        await world.until(lambda: owner.progress.warnings)
+        await owner.stop()
+        owner.start()
+        await world.until(lambda: owner.progress.in_run)
+        assert "the run went back" in owner.progress.warnings[0]
+
+    play(scenario)
