@@ -8,6 +8,7 @@ Under `checkpoints`:
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -47,6 +48,7 @@ HOSTS: Final = "hosts.msgpack"
 """Stored with the checkpoints, so that it is set aside with them."""
 _LOOK_S: Final = 1.0
 """Interval between checks for pending writes."""
+_RETRY_S: Final = 30.0
 _FORGET_S: Final = 300.0
 """How long a released expert stays on disk, since its new host may not have saved it yet."""
 
@@ -153,6 +155,14 @@ Writable: TypeAlias = Mapping[ExpertUID, tuple[Part, ComputeThread]]
 """The parts to persist, each with the thread that copies it."""
 
 
+def _is_urgent(uid: ExpertUID, part: Part, core: Placement) -> bool:
+    """Tell whether the run would wait for this state after a crash, and no newer one is coming."""
+    if uid in core.own:
+        is_unused = not (part.version or core.safeguard.needs_all)
+        return core.safeguard.is_trained and (is_unused or bool(core.safeguard.final_versions))
+    return core.memories[uid].missing_since_s is not None
+
+
 class ExpertDisk:
     """Restores saved experts at startup and persists the node's experts afterwards."""
 
@@ -174,6 +184,8 @@ class ExpertDisk:
         """The last host sighting written to the hosts file."""
         self._held_s: dict[ExpertUID, float] = {}
         """When each expert on disk was last held."""
+        self._saved: dict[ExpertUID, tuple[tuple[int, int], float]] = {}
+        """The state of each expert's last urgent write, and when to repeat it."""
 
     # --- reading ---
 
@@ -251,7 +263,16 @@ class ExpertDisk:
             for uid, (part, thread) in here.items():
                 self._held_s[uid] = trio.current_time()
                 await self._checkpoints.offer_own(part, thread)
+                if _is_urgent(uid, part, core):
+                    await self._save_once(uid, part, thread)
             await self._forget(here.keys())
+
+    async def _save_once(self, uid: ExpertUID, part: Part, thread: ComputeThread) -> None:
+        age = part.facts(part.version).epoch, part.version
+        saved, retry_s = self._saved.get(uid, (None, 0.0))
+        if saved != age or trio.current_time() >= retry_s:
+            is_saved = await self._checkpoints.save(part, thread)
+            self._saved[uid] = age, math.inf if is_saved else trio.current_time() + _RETRY_S
 
     async def write_hosts(self, core: Placement) -> None:
         """Persist the known hosts if they have changed. Never raises."""

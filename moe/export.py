@@ -3,39 +3,36 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
-import torch
 import trio
 from torch import Tensor
 
 from murmura.moe.architecture import architecture_of
-from murmura.moe.disk import part_name, part_of
+from murmura.moe.disk import part_name
+from murmura.moe.gathering import LiveExperts, mean_trunk
 from murmura.moe.info import TRUNK
 from murmura.moe.peer import ExpertPeer
 from murmura.moe.placing import ExpertPlacing
+from murmura.moe.result.outcome import Outcome
 from murmura.moe.stored import step_facts
-from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.moe.result.setbacks import flaw_of
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.protocols.run import StartSpec, start_digest
+from murmura.protocols.run import RunSpec, StartSpec, start_digest
 from murmura.protocols.schema import encode
 from murmura.swarm.export.stored_model import StoredModel, parameters_of
 from murmura.swarm.export.writing import write_export
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipPeer
-from murmura.swarm.mode import ExportRefusedError, RunContext
+from murmura.swarm.mode import ExportRefusedError, RunContext, StageMissingError
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.checkpoint import WHOLE
 from murmura.swarm.state.checkpoint_tensors import write_checkpoint
 from murmura.swarm.state.part import PartFacts
-from murmura.swarm.state.transfer import Fetch, FetchError
-
-_TRIES: Final = 8
-"""Attempts per expert, with a DHT lookup between them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,72 +56,74 @@ class Export:
         Raises:
           ExportRefusedError, DataError, OSError
         """
-        run = self.context.run
-        trunks = await self._trunks()
+        trunks, trunk = await mean_trunk(self.gossip, self.models)
         step = self.models.learner.trained
         whole = None
         if checkpoint:
             step, own = await self.gossip.on_model(self.models.learner.snapshot)
             whole = _Whole(self.context, step, own)
+        experts = LiveExperts(self.context, self.resources, self.peer, self.placing)
         versions: list[int] = []
 
         async def load(uid: ExpertUID) -> Mapping[str, Tensor]:
-            version, state = await self._expert(uid)
+            version, state = await experts.state(uid)
             versions.append(version)
             if whole is not None:
                 await whole.add(part_name(uid), state)
             return parameters_of(state)
 
-        def write() -> dict[str, Any]:
-            trunk = self.models.tensors_of(torch.stack(trunks).mean(dim=0))
-            tensors = architecture_of(run).assemble(
-                trunk, lambda uid: trio.from_thread.run(load, uid)
-            )
-            about = {"moe": encode(run.table), "trunks": len(trunks), **step_facts(versions)}
-            return write_export(path, run, StoredModel(step, tensors, about), options)
-
-        facts = await trio.to_thread.run_sync(write)
-        facts |= step_facts(versions)  # experts may be fetched only as they are written
+        model = StoredModel(step, trunk, {"trunks": trunks})
+        facts = await _write(path, self.context.run, model, load, versions, options=options)
         return facts if whole is None else facts | {"start": encode(await whole.finish())}
 
-    async def _trunks(self) -> list[Tensor]:
-        """With a recipe, trainers end with the same trunk, and the others' may be faulty."""
-        own = await self.gossip.on_model(self.models.copy)
-        neighbours = () if self.models.spec.recipe else self.gossip.core.neighbourhood.in_order()
-        found = [own] + [await self.gossip.fetch_newest(who) for who, _ in neighbours]
-        trunks = [vector for vector in found if vector is not None]
-        if not trunks:
-            raise ExportRefusedError("every trunk has non-finite values")
-        return trunks
+    async def checkpoint_final(self) -> StartSpec:
+        """Write a full checkpoint with the final experts. Raises ExportRefusedError, OSError."""
+        whole = _Whole(self.context, *await self.gossip.on_model(self.models.learner.snapshot))
+        experts = LiveExperts(self.context, self.resources, self.peer, self.placing)
+        for uid in self.placing.core.uids:
+            version, state = await experts.state(uid)
+            if version < self.placing.core.safeguard.final_versions.get(uid, 0):
+                raise ExportRefusedError(f"the host of expert {uid} lacks its final state")
+            await whole.add(part_name(uid), state)
+        return await whole.finish()
 
-    async def _expert(self, uid: ExpertUID) -> tuple[int, Mapping[str, Tensor]]:
-        """Return an expert's step count and state, from this node or its host."""
-        own = self.peer.server.experts.get(uid)
-        resources = self.resources
-        if own is not None and not own.frozen and not own.replica:
-            return await resources.compute.run_own(part_of(own).snapshot)
-        fetch = Fetch(
-            resources.caller,
-            resources.codec,
-            self.placing.expected,
-            part=part_name(uid),
-            version=None,
+
+async def write_final(outcome: Outcome, path: Path, options: ExportOptions) -> dict[str, Any]:
+    """Write exactly the recorded final model. Raises ExportRefusedError, DataError, OSError."""
+    run = outcome.experts.context.run
+    final = outcome.ending.model
+    assert final is not None
+
+    async def load(part: ExpertUID | None) -> Mapping[str, Tensor]:
+        parameters = await outcome.ending.load(part)
+        if parameters is None or outcome.ending.model is not final:
+            raise StageMissingError(f"no member has the final state of {outcome.describe([part])}")
+        return parameters
+
+    flaw = flaw_of(outcome.missing.notes.setbacks)
+    model = StoredModel(run.training.steps, await load(None), {"trunks": final.trunks}, flaw=flaw)
+    return await _write(path, run, model, load, final.versions, options=options)
+
+
+async def _write(
+    path: Path,
+    run: RunSpec,
+    trunk: StoredModel,
+    load: Callable[[ExpertUID], Awaitable[Mapping[str, Tensor]]],
+    versions: Sequence[int],
+    *,
+    options: ExportOptions,
+) -> dict[str, Any]:
+    """Experts may be loaded only as they are written, so `versions` may grow until the end."""
+
+    def write() -> dict[str, Any]:
+        tensors = architecture_of(run).assemble(
+            trunk.parameters, lambda uid: trio.from_thread.run(load, uid)
         )
-        problem = "it has no host"
-        for _ in range(_TRIES):
-            hosts = [
-                host_record.peer
-                for host_record in self.peer.view.answering(uid, trio.current_time())
-            ]
-            try:
-                state = await fetch.run(hosts)
-            except FetchError as error:  # it may be moving to another host
-                problem = str(error)
-                self.peer.search.refresh()
-                await trio.sleep(self.context.run.settings(MoeSpec).refresh_s)
-                continue
-            return state.version, state.tensors
-        raise ExportRefusedError(f"expert {uid} cannot be fetched: {problem}")
+        about = {"moe": encode(run.table), **trunk.about, **step_facts(versions)}
+        return write_export(path, run, replace(trunk, parameters=tensors, about=about), options)
+
+    return await trio.to_thread.run_sync(write) | step_facts(versions)
 
 
 class _Whole:

@@ -172,7 +172,6 @@ INFO: Final = ModeInfo(
     check_data=check_data,
     waits_for=waits_for,
     checkpoint_parts=checkpoint_parts,
-    only_trainers_export=True,
     forecast=forecast,
     node_forecast=node_forecast,
     load=load,

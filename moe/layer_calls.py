@@ -80,6 +80,10 @@ class LayerCalls:
                 nursery.start_soon(
                     self._here if exchange.host == self.me else self._remote, exchange
                 )
+        for exchange in exchanges:
+            seen = self._uids(exchange), exchange.call.generations, exchange.versions
+            for uid, generation, version in zip(*seen, strict=False):
+                self.peer.network.versions.note(str(uid), generation, version)
         self.peer.network.asked += len(exchanges)
         self.peer.network.absent += sum(exchange.result is None for exchange in exchanges)
 

@@ -115,14 +115,14 @@ class LayerHost:
     def _apply(
         self, experts: Sequence[Expert], call: LayerCall, rows: Rows
     ) -> tuple[LayerReply, Result]:
-        reply = LayerReply(tuple(expert.hosted.version for expert in experts))
         if call.backward is None:
-            return reply, _forward(experts, rows)
-        result = self._backward(experts, rows, call.backward)
-        for expert in experts:
-            if expert.sequences >= self._run.training.batch - _ROUNDING:
-                self._step(expert, call.backward.microbatch.step)
-        return reply, result
+            result = _forward(experts, rows)
+        else:
+            result = self._backward(experts, rows, call.backward)
+            for expert in () if self._server.is_final else experts:
+                if expert.sequences >= self._run.training.batch - _ROUNDING:
+                    self._step(expert, call.backward.microbatch.step)
+        return LayerReply(tuple(expert.hosted.version for expert in experts)), result
 
     def _backward(self, experts: Sequence[Expert], rows: Rows, backward: BackwardPass) -> Result:
         """Recompute the forward pass. A stale gradient is passed on, but trains no expert."""

@@ -17,15 +17,18 @@ from torch import Tensor
 from murmura.moe.architecture import architecture_of
 from murmura.moe.capacity import expert_bytes_max, find_capacity
 from murmura.moe.disk import part_name, part_of
-from murmura.moe.export import Export
+from murmura.moe.export import Export, write_final
 from murmura.moe.forecast import expert_count, expert_parameters, trunk_parameters
-from murmura.moe.info import MODE
+from murmura.moe.gathering import LiveExperts
+from murmura.moe.info import MODE, checkpoint_parts
 from murmura.moe.layer_calls import LayerCalls
 from murmura.moe.layer_client import LayerClient
 from murmura.moe.layer_host import LayerHost
 from murmura.moe.layer_trainer import LayerTrainer
 from murmura.moe.peer import ExpertPeer, PeerSettings
 from murmura.moe.placing import ExpertPlacing
+from murmura.moe.result.outcome import COMPLETE, FORCE_HINT, Outcome
+from murmura.moe.result.store import FINAL_PART
 from murmura.moe.server import ROWS_MAX
 from murmura.moe.stored import HeldPart, Inventory, store_inventory
 from murmura.moe.table import call_figures, expert_rows, host_rows
@@ -39,14 +42,22 @@ from murmura.protocols.moe.settings import MoeSpec, grids_of, sizes_of
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.records import run_key
+from murmura.protocols.schema import encode
 from murmura.protocols.shown import counted
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import Answer, Incoming, Refusal
-from murmura.swarm.calls.endpoints import HEADER_BYTES, SHORT, Endpoint
+from murmura.swarm.calls.endpoints import SHORT, Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.gossip.peer import GOSSIP_SERVICE
 from murmura.swarm.hosting.schedule import learning_rate
-from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
+from murmura.swarm.mode import (
+    ExportRefusedError,
+    Handover,
+    LastHolderError,
+    NotReadyError,
+    Progress,
+    RunContext,
+)
 from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.presence import LOOK_UP_EVERY_S, Presence
 from murmura.swarm.resources import Resources
@@ -68,11 +79,7 @@ _ACTIVATIONS_SHARE: Final = 1 / 3
 _CAPACITY_MAX: Final = 1 << 20
 """Caps the number of experts that a node claims to have room for."""
 _LIST_BYTES: Final = 4 << 20
-"""Limits the list of files of a `[start]` checkpoint."""
-_COMPLETE: Final = (
-    "nothing: all batches are trained; it hosts experts for the others, and "
-    "`murmura export PATH` writes the model"
-)
+"""Limits the lists of all experts: of a `[start]` checkpoint, the final model and the losses."""
 
 
 class MoeMode:
@@ -95,6 +102,7 @@ class MoeMode:
         )
         self._peer: ExpertPeer | None = None
         self._placing: ExpertPlacing | None = None
+        self._outcome: Outcome | None = None
         self._layer_host: LayerHost | None = None
         self._trainer: Trainer | None = None
         self._trunk = TrunkTraining(context)
@@ -106,6 +114,7 @@ class MoeMode:
         self._capacities: dict[PeerID, int] = {}
         self._experts_left = trio.Event()
         self._awaits_holder = False
+        self._handing_over = trio.CancelScope()
 
     @property
     def steps_failed(self) -> int:
@@ -122,7 +131,7 @@ class MoeMode:
         if self._model.has_tokenizer:
             rows_bytes = LAYER_LIMITS.body_bytes_max
         return Limits(
-            header_bytes_max=HEADER_BYTES if self._run.start is None else _LIST_BYTES,
+            header_bytes_max=_LIST_BYTES,
             body_bytes_max=max(MANIFEST_BYTES_MAX, rows_bytes, expert_bytes_max(self._run)),
             tensors_max=LAYER_LIMITS.tensors_max,
         )
@@ -133,6 +142,7 @@ class MoeMode:
         wire = {
             **(self._layer_host or self._peer).wire(),
             **self._placing.wire(),
+            **(self._outcome.wire() if self._outcome else {}),
             STATE_SERVICE: Endpoint(self._answer_state, lambda peer: SHORT),
             GOSSIP_SERVICE: Endpoint(self._answer_gossip, self._gossip_limits),
         }
@@ -145,6 +155,7 @@ class MoeMode:
     ) -> None:
         founds = await self._context.founding()
         await self._wait_for_a_member()
+        self._context.checkpoints.retain((FINAL_PART, *checkpoint_parts(self._run)))
         await self._store_inventory(None)
         self._resources = resources
         self._device = await resources.compute.run_own(open_device, resources.compute.device)
@@ -164,6 +175,14 @@ class MoeMode:
             self._find_part, resources.compute, resources.codec, kept=self._find_kept
         )
         trainer = self._trainer = self._new_trainer(resources, peer, placing)
+        outcome = Outcome(
+            LiveExperts(self._context, resources, peer, placing),
+            self._trunk,
+            listed=lambda: self._capacities,
+            is_hosted=lambda: not self._unhosted,
+        )
+        await outcome.restore(self._outcome)
+        self._outcome = outcome
         peer.watch(self._grids)
         async with trio.open_nursery() as nursery:
             try:
@@ -171,6 +190,7 @@ class MoeMode:
                 self._presence.announce(bytes(msgpack.packb({"room": self._capacity})))
                 await nursery.start(placing.run)
                 await nursery.start(peer.run)
+                nursery.start_soon(outcome.run)
                 self._tell_nodes()
                 task_status.started()
                 self._context.lifecycle.has_state(self.name, "hosting experts")
@@ -180,6 +200,7 @@ class MoeMode:
                 await trio.sleep_forever()
             finally:
                 self._trunk.gossip = None
+                self._handing_over.cancel()
 
     async def _can_build_experts(self, resources: Resources) -> bool:
         try:
@@ -265,6 +286,7 @@ class MoeMode:
             left=self._experts_left.set,
             initial=self._initial_expert,
             saves_memory=self._model.has_tokenizer,
+            needs_all=self._model.has_tokenizer,
         )
 
     def _new_trainer(
@@ -318,6 +340,8 @@ class MoeMode:
     async def _wait_for_experts(self) -> None:
         """Only the byte model can train without some experts, and a full grid is better."""
         await self._wait_for_hosts(math.inf if self._model.has_tokenizer else _BEGIN_S)
+        if self.final_name() is not None:  # it would only evaluate an incomplete model
+            await self._wait_for_hosts(math.inf)
 
     async def _wait_for_hosts(self, timeout_s: float) -> None:
         with trio.move_on_after(timeout_s):
@@ -326,7 +350,7 @@ class MoeMode:
 
     async def _look_until_begun(self) -> None:
         """Look for other nodes every second until all experts are alive."""
-        while self._unhosted:
+        while self._unhosted and self.final_name() is None:
             self._presence.look_now()
             await trio.sleep(1.0)
 
@@ -377,16 +401,47 @@ class MoeMode:
 
     # --- leaving ---
 
+    async def hand_over(self) -> Handover | None:
+        """See `swarm.mode.Replacing`."""
+        if self._outcome is None or self._placing is None or not self._placing.is_running:
+            raise NotReadyError("this node has not loaded its experts yet")
+        leaving = self._outcome.leaving
+        if not self._placing.core.safeguard.is_trained:
+            return None
+        leaving.is_leaving = True
+        with trio.CancelScope() as self._handing_over:
+            if remaining := await leaving.deposit_all():  # while this node can still stay
+                leaving.is_leaving = False
+                raise LastHolderError(remaining)
+            with trio.move_on_after(LEAVE_S):
+                await self._stop_training()
+            await leaving.release_experts(self._experts_left)
+            remaining = await leaving.deposit_all()
+            holders = tuple(sorted(set(leaving.holders.values())))
+            return Handover(None, self.progress().step or 0, holders, tuple(remaining))
+        raise NotReadyError("a stop, a pause or a failure came first")
+
+    def stop_waiting(self) -> str:
+        if self._outcome is None:
+            raise NotReadyError("this node has not joined the run yet")
+        return self._outcome.stop_waiting()
+
+    async def _stop_training(self) -> None:
+        if self._trainer is not None:
+            self._trainer.leave()
+        await self._trunk.drain()
+
     async def drain(self, deadline_s: float) -> None:
         """Stop training, hand over the experts, and withdraw."""
         trainers = self._trunk.trainers
-        if self._trainer is not None:
-            self._trainer.leave()
+        self._handing_over.cancel()
         with trio.move_on_after(max(1.0, deadline_s - 2.0)):
-            await self._trunk.drain()
+            await self._stop_training()
             if self._placing is not None:
                 self._placing.drain()
                 await self._experts_left.wait()
+        if self._outcome is not None:
+            await self._outcome.missing.publish()
         held = (HeldPart(p.name, p.facts(p.version).epoch, p.version) for p in self.parts())
         await self._store_inventory(Inventory(tuple(held), trainers))
         with trio.move_on_after(2.0):
@@ -412,7 +467,7 @@ class MoeMode:
         hosted = len(self._peer.server.hosted) if self._peer is not None else 0
         trunk = self._trunk.progress()
         losses = self._placing.losses.warnings if self._placing is not None else ()
-        return dataclasses.replace(
+        progress = dataclasses.replace(
             trunk,
             in_run=self._peer is not None,
             role=f"{hosted} experts" + (", trains" if trains else ""),
@@ -424,6 +479,26 @@ class MoeMode:
             ),
             warnings=(*trunk.warnings, *losses),
         )
+        if self._outcome is None:
+            return progress
+        return self._outcome.annotate(progress, is_full=bool(trunk.finished) and self._is_full)
+
+    def final_name(self) -> str | None:
+        """See `swarm.mode.Concluding`."""
+        name = self._outcome.ending.name if self._outcome is not None else None
+        return (name.trunk + name.experts).hex() if name else None
+
+    def is_replicating(self) -> bool:
+        """See `swarm.mode.Replicating`."""
+        return self._outcome is not None and self._outcome.ending.is_copying
+
+    @property
+    def _is_full(self) -> bool:
+        """Whether experts lack a host, and no member has room for them."""
+        assert self._placing is not None
+        core = self._placing.core
+        has_room = len(core.own) < core.capacity or any(n > 0 for n in core.spare().values())
+        return not has_room and self._unhosted > 0
 
     def _waiting_for(self) -> str | None:
         gossip = self._trunk.gossip
@@ -431,14 +506,14 @@ class MoeMode:
             return MODEL_HOLDER
         if gossip is not None:
             if gossip.finished:
-                return _COMPLETE
+                return self._missing_experts() if self._awaited else COMPLETE
             if self._model.has_tokenizer and self._unhosted:
                 return self._missing_experts()
             if self._trainer is not None and self._trainer.waiting_for:
                 return self._trainer.waiting_for
             return "another trainer's trunk" if gossip.core.starting else gossip.waiting_for
         if not self._context.options.train or self._peer is None:
-            return None
+            return self._missing_experts() if self._awaited else None
         if self._initial is not None and self._initial.problem:
             return f"the run's initial checkpoint: {self._initial.problem}"
         return self._missing_experts() if self._unhosted else "the trainer to start"
@@ -446,14 +521,19 @@ class MoeMode:
     def _missing_experts(self) -> str:
         assert self._placing is not None
         missing = f"{self._unhosted} of {self._experts} experts that have no host"
+        if self._awaited:
+            missing = f"a host for {self._awaited}"
         if self._returning_s > 0:
-            return f"{missing}; other nodes adopt the missing experts in {self._returning_s:.0f} s"
-        if self._nodes_missing > 0:
+            return f"{missing}; their hosts have {self._returning_s:.0f} s to return before backups are used"
+        if self._nodes_missing > 0 and not self._awaited:
             return f"{counted(self._nodes_missing, 'more peer')} before starting"
-        core = self._placing.core
-        if not core.free and not any(core.spare().values()):
+        if self._is_full:
             return f"{missing}; the members are full, so another one must join"
-        return missing
+        return f"{missing}; {FORCE_HINT}" if self._awaited else missing
+
+    @property
+    def _awaited(self) -> str:
+        return self._outcome.awaited if self._outcome is not None else ""
 
     @property
     def _nodes_missing(self) -> int:
@@ -530,6 +610,21 @@ class MoeMode:
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the whole model; with `checkpoint`, a whole checkpoint as well."""
+        checkpoint = bool(options.get("checkpoint"))
+        outcome = self._outcome
+        if outcome is None or not await outcome.wait_for_final(_MOVE_S):
+            if outcome is not None and outcome.is_over:
+                raise ExportRefusedError(f"this node is waiting for {self.progress().waiting_for}")
+            export = await self._live_export()
+            return await export.write(
+                path, checkpoint=checkpoint, options=ExportOptions.of(options)
+            )
+        more = {}
+        if checkpoint:
+            more["start"] = encode(await (await self._live_export()).checkpoint_final())
+        return await write_final(outcome, path, ExportOptions.of(options)) | more
+
+    async def _live_export(self) -> Export:
         gossip = self._trunk.gossip
         models = self._trunk.models
         peer = self._peer
@@ -544,7 +639,4 @@ class MoeMode:
             if self._unhosted:
                 raise ExportRefusedError(f"this node is waiting for {self._missing_experts()}")
         assert self._resources is not None
-        export = Export(self._context, self._resources, peer, placing, gossip, models)
-        return await export.write(
-            path, checkpoint=bool(options.get("checkpoint")), options=ExportOptions.of(options)
-        )
+        return Export(self._context, self._resources, peer, placing, gossip, models)

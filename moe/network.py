@@ -33,6 +33,7 @@ from murmura.protocols.moe.messages import (
     decode_message_untrusted,
     encode_message,
 )
+from murmura.protocols.moe.result.setbacks import SeenVersions
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.moe.view import HostRecord
 from murmura.swarm.calls import (
@@ -136,6 +137,7 @@ class RemoteExperts:
         """Number of failed forward and backward calls."""
         self.hedged = 0
         self.overflows = Overflows()
+        self.versions = SeenVersions()
 
     # --- for other threads ---
 
@@ -272,7 +274,10 @@ class RemoteExperts:
             answer = await self._ask(
                 answered.peer, uid, BACKWARD, call, [x, grad_y], tuple(x.shape[1:])
             )
-        return answer[1] if answer is not None and isinstance(answer[0], Stepped) else None
+        if answer is None or not isinstance(answer[0], Stepped):
+            return None
+        self.versions.note(str(uid), output.epoch, answer[0].version)
+        return answer[1]
 
     async def _ask_here(self, here: Callable[[], Any]) -> tuple[Message, Tensor] | None:
         """Ask this node's own expert."""

@@ -42,6 +42,7 @@ from murmura.protocols.moe.events import (
     Event,
     FindSnapshots,
     FoundFalse,
+    GivenUp,
     HandedOver,
     HandOverOffered,
     HandOverTo,
@@ -79,9 +80,9 @@ from murmura.protocols.moe.messages import (
     encode_message,
     uid_untrusted,
 )
-from murmura.protocols.moe.placement import Placement
+from murmura.protocols.moe.placement import TICK_S, Placement
 from murmura.protocols.moe.replicas import Replicas
-from murmura.protocols.moe.returning import is_outdated
+from murmura.protocols.moe.safeguard import Safeguard
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.moe.view import HostRecord
@@ -153,6 +154,7 @@ class ExpertPlacing:
       left: Called once this node holds nothing.
       initial: Returns an expert's starting state (None: initial weights). May raise StartMisfitError.
       saves_memory: Keep snapshots on disk, and create no more than an even share of the experts.
+      needs_all: See `Safeguard`.
     """
 
     def __init__(
@@ -171,6 +173,7 @@ class ExpertPlacing:
         left: Callable[[], None],
         initial: Callable[[ExpertUID], Awaitable[Mapping[str, Tensor] | None]] = _no_state,
         saves_memory: bool = False,
+        needs_all: bool = False,
     ) -> None:
         self._context = context
         self._caller: Caller = resources.caller
@@ -195,7 +198,10 @@ class ExpertPlacing:
             context.rng,
             nodes_to_start=spec.nodes_to_start,
             starts_evenly=saves_memory,
+            safeguard=Safeguard(needs_all=needs_all),
         )
+        self.on_continued: Callable[[ExpertUID, SnapshotOffer | None, int], None] = lambda *_: None
+        """Called with the source and version of an expert that starts here, except by a handover."""
         self._backups = trio.CapacityLimiter(_BACKUPS_MAX)
         self._searches = trio.CapacityLimiter(_SEARCHES_MAX)
         self._creations = trio.CapacityLimiter(_COPIES_MAX)
@@ -256,6 +262,10 @@ class ExpertPlacing:
             task_status.started()
             await self._driver.run()
 
+    @property
+    def is_running(self) -> bool:
+        return self._nursery is not None
+
     def wire(self) -> Mapping[str, Endpoint]:
         return {EXPERTS_SERVICE: Endpoint(self.answer, lambda peer: _CONTROL)}
 
@@ -301,6 +311,10 @@ class ExpertPlacing:
             self._peer.search.look_again(uid)
         self._driver.feed(NewerGeneration(trio.current_time(), uid, generation))
 
+    def give_up(self, uids: Sequence[ExpertUID]) -> None:
+        for uid in uids:
+            self._driver.feed(GivenUp(trio.current_time(), uid))
+
     def drain(self) -> None:
         """Hand off all experts, then call `left`."""
         self.replicas.drain()
@@ -345,8 +359,8 @@ class ExpertPlacing:
                 self._peer.server.remove(uid)
                 superseded = reason == "superseded"
                 self.snapshots.gave_up(uid, keep=superseded)
-                if expert is not None and superseded and expert.stats.steps:
-                    self._start(self.snapshots.shelve_last, expert)
+                if expert is not None and superseded and expert.hosted.version:
+                    self.snapshots.superseded(expert)
                     self._start(self._note_superseded, expert, self._backed_up.get(uid, 0))
             case TakeSnapshot(uid, generation, keepers):
                 self._start(_in_turn, self._backups, self._take_snapshot, uid, generation, keepers)
@@ -385,12 +399,18 @@ class ExpertPlacing:
         self._peer.announcer.announce(hosted, named)
 
     async def _host(
-        self, uid: ExpertUID, generation: int, state: Mapping[str, Tensor] | None
+        self,
+        uid: ExpertUID,
+        generation: int,
+        state: Mapping[str, Tensor] | None,
+        source: SnapshotOffer | None = None,
     ) -> None:
         """Build and serve an expert, and notify the core."""
         expert = await self._compute.run_own(self.build, uid, generation, state)
         await self._note_replaced(uid, generation, expert.hosted.version)
         self._backed_up[uid] = expert.hosted.version
+        if uid not in self._handing:
+            self.on_continued(uid, source, expert.hosted.version)
         self.replicas.hosted(uid)
         self._peer.server.put(expert)
         log.info(
@@ -402,8 +422,13 @@ class ExpertPlacing:
         )
 
     async def _note_superseded(self, expert: Expert, backed_up: int) -> None:
-        part = part_of(expert)
-        await self.losses.note(expert.uid, part, self._compute, steps=part.version - backed_up)
+        uid = expert.uid
+        await self.snapshots.last_kept(uid)
+        while uid not in self.core.own and self.core.protects(uid, trio.current_time()):  # noqa: ASYNC110
+            await trio.sleep(TICK_S)  # it may be taken back
+        if uid not in self.core.own:
+            part = part_of(expert)
+            await self.losses.note(uid, part, self._compute, steps=part.version - backed_up)
 
     async def _note_replaced(self, uid: ExpertUID, generation: int, version: int) -> None:
         """The run continues from this state. Call before it replaces the snapshot that is kept here."""
@@ -466,7 +491,7 @@ class ExpertPlacing:
             self._driver.feed(HostFailed(trio.current_time(), uid))
             self._answer_hand_over(uid, generation=0)
             return
-        await self._host(uid, generation, state)
+        await self._host(uid, generation, state, offer)
 
     async def _state_of(
         self, uid: ExpertUID, offer: SnapshotOffer, donors: Sequence[PeerID]
@@ -546,8 +571,8 @@ class ExpertPlacing:
         async with trio.open_nursery() as nursery:
             for node in nodes:
                 nursery.start_soon(ask, node)
-        if uid in self.snapshots.kept:
-            offers.append((self._context.me, self.snapshots.kept[uid]))
+        if kept := await self.snapshots.last_kept(uid):
+            offers.append((self._context.me, kept))
         now_s = trio.current_time()
         self._driver.feed(OffersFound(now_s, uid, tuple(offers), tuple(silent), tuple(seen)))
 
@@ -620,12 +645,12 @@ class ExpertPlacing:
                 return Answer(encode_message(Alive()))
             case SnapshotWanted():
                 uid = uid_untrusted(message.uid)
-                expert = self._peer.server.experts.get(uid)
-                last = self.snapshots.offer_of(uid)
-                if expert is not None and is_outdated(last, expert.epoch, expert.hosted.version):
-                    await self.snapshots.newest(uid)
-                snapshots = Snapshots(self.snapshots.offer_of(uid), tuple(self.core.seen(uid)))
-                return Answer(encode_message(snapshots))
+                last = None
+                # A host that was found false would take its expert back, as the further one.
+                if incoming.peer not in self.core.membership.false_until_s:
+                    is_exact = self.core.safeguard.needs_all
+                    last = await self.snapshots.recent_offer(uid, is_exact=is_exact)
+                return Answer(encode_message(Snapshots(last, tuple(self.core.seen(uid)))))
             case Keep(offer):
                 return Answer(encode_message(Kept(await self._keep(incoming.peer, offer))))
             case ReplicaWanted(offer):

@@ -261,6 +261,8 @@ class ReplicaPlacing:
         ours = expert is not None and not expert.replica and expert.epoch == generation
         if expert is None or not ours or not self.core.is_replica(uid, generation, incoming.peer):
             raise Refusal("not-here", "this node's experts have no such replica")
+        if self._peer.server.is_final:
+            raise Refusal("busy", "this expert no longer changes", self.core.average_s)
         if expert.frozen:
             raise Refusal("draining", "this expert is being handed over", 1.0)
         if not self.core.admits(uid, incoming.peer, trio.current_time()):

@@ -136,6 +136,8 @@ class ExpertServer:
         self._newer = newer
         self.experts: dict[ExpertUID, Expert] = {}
         """Both hosted experts and replicas."""
+        self.is_final = False
+        """The experts still answer, but no gradient changes them."""
         self.averaging: Callable[[Incoming, Average], Awaitable[Answer]] | None = None
         """Handles averaging calls from replicas of our experts."""
         self._limits = Limits(
@@ -299,7 +301,7 @@ class ExpertServer:
         stats = expert.stats
         x = _joined([item.x for item in items])
         grad_y = _joined([item.grad_y for item in items if item.grad_y is not None])
-        count = len(items) if hosted.weights else 0
+        count = len(items) if hosted.weights and not self.is_final else 0
 
         def differentiate(rows: Tensor, gradients: Tensor) -> Tensor:
             rows = rows.detach().requires_grad_()

@@ -20,6 +20,7 @@ from murmura.moe.disk import (
 from murmura.moe.server import Expert, ExpertServer
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.moe.messages import SnapshotOffer, signed_bytes
+from murmura.protocols.moe.returning import is_outdated
 from murmura.protocols.moe.store import Store, Verdict
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.moe.view import HostRecord
@@ -48,6 +49,10 @@ class ExpertSnapshots:
         self._store = Store()
         self._kept: dict[ExpertUID, Snapshot] = {}
         """Backups of experts that others host or hosted, as recorded in the store."""
+        self._dropped: dict[ExpertUID, Expert] = {}
+        """Superseded experts whose last state is not shelved yet."""
+        self.keeps_released = False
+        """Set by a node that leaves for good, because an expert's successor may be leaving too."""
 
     # --- hosted experts ---
 
@@ -81,8 +86,18 @@ class ExpertSnapshots:
     def gave_up(self, uid: ExpertUID, *, keep: bool) -> None:
         """Record that an expert is no longer hosted here."""
         held = self._own.pop(uid, None)
-        if held is not None and keep:
+        if held is not None and (keep or self.keeps_released):
             self.shelve(uid, held)
+
+    def superseded(self, expert: Expert) -> None:
+        """Note that `shelve_last` is due."""
+        self._dropped[expert.uid] = expert
+
+    async def last_kept(self, uid: ExpertUID) -> SnapshotOffer | None:
+        """Return our backup, with all steps that the expert took here."""
+        if (expert := self._dropped.get(uid)) is not None:
+            await self.shelve_last(expert)
+        return self.kept.get(uid)
 
     async def shelve_last(self, expert: Expert) -> None:
         """Save an expert's progress since its last snapshot: the winning claimant may be Byzantine.
@@ -90,6 +105,7 @@ class ExpertSnapshots:
         Such a peer may have no state at all.
         """
         self.shelve(expert.uid, await self._signed_state(expert))
+        self._dropped.pop(expert.uid, None)
 
     # --- backups for other hosts ---
 
@@ -119,13 +135,18 @@ class ExpertSnapshots:
         hosts: Callable[[], Sequence[HostRecord]],
     ) -> bool:
         """Keep a fetched snapshot, unless a better one arrived in the meantime."""
-        snapshot = await self._made(uid, offer.epoch, offer.version, tensors)
-        if snapshot.manifest.root != offer.root:  # split with a different chunk size
+        held = await self.rebuilt(uid, offer, tensors)
+        if held is None or not self._store.put(uid, offer, hosts()):
             return False
-        if not self._store.put(uid, offer, hosts()):
-            return False
-        self._kept[uid] = snapshot
+        self._kept[uid] = held.snapshot
         return True
+
+    async def rebuilt(
+        self, uid: ExpertUID, offer: SnapshotOffer, tensors: Mapping[str, Tensor]
+    ) -> Held | None:
+        """Return a fetched state as a snapshot; None if its host used another chunk size."""
+        snapshot = await self._made(uid, offer.epoch, offer.version, tensors)
+        return Held(offer, snapshot) if snapshot.manifest.root == offer.root else None
 
     async def tensors(
         self, uid: ExpertUID, root: bytes, expected: Mapping[str, TensorSpec]
@@ -142,6 +163,32 @@ class ExpertSnapshots:
         """Return the offer of the newest local snapshot."""
         own = self._own.get(uid)
         return own.offer if own is not None else self._store.offers.get(uid)
+
+    async def recent_offer(self, uid: ExpertUID, *, is_exact: bool) -> SnapshotOffer | None:
+        """Like `offer_of`, for a node that compares its state with that of our hosted expert."""
+        expert = self._server.experts.get(uid)
+        last = self.offer_of(uid)
+        if expert and (is_exact or is_outdated(last, expert.epoch, expert.hosted.version)):
+            await self.newest(uid)
+        return self.offer_of(uid)
+
+    def age_of(self, uid: ExpertUID) -> tuple[int, int] | None:
+        """Return the generation and version of the hosted expert, or else of our backup."""
+        expert = self._server.experts.get(uid)
+        if expert is not None and not expert.replica:
+            return expert.epoch, expert.hosted.version
+        return self.kept[uid].age if uid in self.kept else None
+
+    async def save(self, uid: ExpertUID, expected: Mapping[str, TensorSpec]) -> bool:
+        """Write that state to disk now, and return whether it is there."""
+        checkpoints = self._context.checkpoints
+        expert = self._server.experts.get(uid)
+        if expert is not None and not expert.replica:
+            return await checkpoints.save(part_of(expert), self._compute)
+        held = self.held(uid)
+        return held is not None and await checkpoints.save(
+            part_kept(uid, held, expected), self._codec
+        )
 
     def find(self, name: str, version: int) -> Snapshot | None:
         for snapshot in self._all():

@@ -2,14 +2,17 @@
 
 Every expert counts its own steps, and a node keeps old checkpoints of experts that have since moved
 to other hosts, so the checkpoints alone do not show which of them are current. A node therefore
-writes an inventory when it stops gracefully, and removes it when it starts.
+writes an inventory when it stops gracefully, and removes it when it starts. A finished run needs
+none, because the hashes of its parts are recorded (`moe.result.store`).
 """
 
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -19,14 +22,17 @@ from torch import Tensor
 from murmura.moe.architecture import architecture_of
 from murmura.moe.disk import part_name
 from murmura.moe.info import TRUNK, checkpoint_parts
+from murmura.moe.result.store import ResultStore, hash_of
 from murmura.protocols.ids import RunID
+from murmura.protocols.moe.result.messages import FinalModel
+from murmura.protocols.moe.result.setbacks import flaw_of, warnings_of
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import Natural, SchemaError, decode, encode
 from murmura.protocols.state_calls import PartName
 from murmura.swarm.export.single_file import ExportError
 from murmura.swarm.export.stored_model import PartsMissingError, StoredModel, load_parameters
-from murmura.swarm.state.checkpoint import FOLDER, Checkpoint
+from murmura.swarm.state.checkpoint import FOLDER, Checkpoint, CheckpointRefusedError
 from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
 
 log = logging.getLogger(__name__)
@@ -65,7 +71,50 @@ def store_inventory(folder: Path, run: RunID, inventory: Inventory | None) -> No
 
 
 def stored_model(run: RunSpec, checkpoints: Sequence[Checkpoint]) -> StoredModel:
-    """Return the mean of the trunks with every expert. Raises ExportError, CheckpointRefusedError."""
+    """Return the final model, or else the current one. Raises ExportError, CheckpointRefusedError."""
+    folders = dict.fromkeys(c.folder.parent.parent for c in checkpoints)
+    stores = [ResultStore(folder, run) for folder in folders]
+    final = next(filter(None, (store.read_model() for store in stores)), None)
+    model = _final(run, final, stores, checkpoints) if final else _unfinished(run, checkpoints)
+    setbacks = [setback for store in stores for setback in store.read_setbacks()]
+    return replace(model, flaw=flaw_of(setbacks), warnings=warnings_of(setbacks))
+
+
+def _final(
+    run: RunSpec,
+    final: FinalModel,
+    stores: Sequence[ResultStore],
+    checkpoints: Sequence[Checkpoint],
+) -> StoredModel:
+    """A node that had no room for a copy has only the checkpoints of its own parts."""
+    steps = run.training.steps
+    names = checkpoint_parts(run)
+    hashes = dict(zip(names, (final.trunk, *final.experts), strict=True))
+    versions = dict(zip(names, (steps, *final.versions), strict=True))
+    candidates = defaultdict[str, list[Checkpoint]](list)
+    for checkpoint in checkpoints:
+        if checkpoint.manifest.version in (steps, versions.get(checkpoint.manifest.part)):
+            candidates[checkpoint.manifest.part].append(checkpoint)
+    copied = set[bytes]().union(*(store.present(hashes.values()) for store in stores))
+    if missing := [name for name in names if hashes[name] not in copied and not candidates[name]]:
+        raise PartsMissingError(steps, missing)
+
+    def load(name: str) -> Mapping[str, Tensor]:
+        for store in stores:
+            if parameters := store.read_part(hashes[name]):
+                return parameters
+        for checkpoint in candidates[name]:
+            with suppress(CheckpointRefusedError):
+                if hash_of(parameters := load_parameters(checkpoint)) == hashes[name]:
+                    return parameters
+        raise CheckpointRefusedError(f"no copy of {name} here matches the final model")
+
+    parameters = architecture_of(run).assemble(load(TRUNK), lambda uid: load(part_name(uid)))
+    return StoredModel(steps, parameters, {"trunks": final.trunks, **step_facts(final.versions)})
+
+
+def _unfinished(run: RunSpec, checkpoints: Sequence[Checkpoint]) -> StoredModel:
+    """Return the mean of the trunks with every expert."""
     current: list[Checkpoint] = []
     trainers = 1
     for folder in dict.fromkeys(c.folder.parent for c in checkpoints):

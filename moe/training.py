@@ -18,6 +18,7 @@ from murmura.moe.info import MODE, TRUNK
 from murmura.moe.layer import LayerStats
 from murmura.protocols.answers import Answers
 from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.result.messages import Report
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run.judging import background_of
 from murmura.swarm.answers.final import whole_run_seconds
@@ -85,7 +86,7 @@ class TrunkTraining:
         self._run = context.run
         self._averaging = context.run.settings(MoeSpec).averaging()
         self._own = OwnModel.of(context, TRUNK)
-        self.local = LocalTraining(context, self._final_model)
+        self.local = LocalTraining(context, self.final_name)
         self.gossip: GossipPeer | None = None
         self.models: Models | None = None
         self.left = trio.Event()
@@ -210,7 +211,7 @@ class TrunkTraining:
     def _evaluated(self, evaluation: Evaluation) -> None:
         self.local.evaluated(evaluation, self.step)
 
-    def _final_model(self) -> str | None:
+    def final_name(self) -> str | None:
         if self.gossip is None or not self.gossip.finished:
             return None
         team = self.gossip.core.team
@@ -258,6 +259,19 @@ class TrunkTraining:
     @property
     def _confirmed(self) -> bool:
         return self.gossip is not None and self.gossip.confirmed
+
+    async def stored_step(self) -> int:
+        stored = await self._context.checkpoints.scan()
+        return max((c.manifest.version for c in stored if c.manifest.part == TRUNK), default=0)
+
+    def unfinished_neighbours(self) -> dict[PeerID, Report]:
+        """Return reports for trainers of earlier releases, which send none, if each has its own steps."""
+        if self.gossip is None or self._averaging.recipe:
+            return {}
+        neighbours = self.gossip.core.neighbourhood.current.items()
+        return {
+            peer: Report(step=n.models) for peer, n in neighbours if n.models and not n.finished
+        }
 
     def refuses(self, peer: PeerID) -> bool:
         """Tell whether a peer's last trunk was found faulty."""

@@ -100,6 +100,14 @@ class CheckpointStore(Protocol):
         """Like `offer`, at any version, for a part no other node has. Awaits the write. Never raises."""
         ...
 
+    async def save(self, part: Part, compute: ComputeThread) -> bool:
+        """Write a part now, unless that version is stored. Return False on failure."""
+        ...
+
+    def retain(self, parts: Collection[str]) -> None:
+        """Keep the newest checkpoint of each of these parts, however old it is."""
+        ...
+
     async def forget(self, part: str) -> None:
         """Delete the checkpoints of a part that this node no longer holds. Never raises."""
         ...
@@ -188,6 +196,8 @@ class RunContext:
     """Supplies the rows of a sharded corpus to a node that trains. Modes use it through `source`."""
     name: str = ""
     """The machine's display name, if it has one."""
+    name_of: Callable[[PeerID], str] = lambda peer: peer.short
+    """Returns a member's display name."""
     excludes: Callable[[PeerID], bool] = lambda peer: False
     """Whether a peer is banned, or is not on the run's allowlist."""
     is_expelled: Callable[[PeerID], bool] = lambda peer: False
@@ -370,6 +380,15 @@ class StoresResults(Protocol):
 
     def unsaved(self) -> Mapping[str, str]:
         """Return what a stop would lose now, each with the reason."""
+        ...
+
+
+@runtime_checkable
+class ServesResults(Protocol):
+    """Additional interface of modes and duties whose members copy each other's results as files."""
+
+    def result_files(self) -> Mapping[str, str] | None:
+        """Return the hash and a description of each result here; None if they are not loaded."""
         ...
 
 

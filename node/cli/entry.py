@@ -27,7 +27,7 @@ _GROUPS: Final = {
         "pause": "Pause training and free memory.",
         "resume": "Resume a paused node.",
         "drain": "Stop the node gracefully.",
-        "leave": "Hand over this node's stage, and leave for good.",
+        "leave": "Hand over what only this node has, and leave for good.",
     },
     "Monitor": {
         "status": "Show the status of the local node or a remote one.",

@@ -114,7 +114,8 @@ def write_model(
     try:
         if info.check_export:
             resolve_name(info.check_export)(run, model.parameters)
-        return write_export(path, run, model, options)
+        facts = write_export(path, run, model, options)
+        return facts | {"warnings": list(model.warnings)} if model.warnings else facts
     except CheckpointRefusedError as error:  # of parameters that are loaded on demand
         raise explained(error) from error
     except LesserModelError as error:

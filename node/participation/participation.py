@@ -52,6 +52,8 @@ class Participation:
     """None until the run is known."""
     evidence: EvidenceService | None = None
     """In a verified run, once it is running. It starts before training, which a pause may delay."""
+    is_leaving: bool = False
+    """`murmura leave` is in progress, so other leavers must not rely on this node."""
     had_finished: bool = False
     """Training was finished when the node drained. A mode that has ended no longer tells."""
 

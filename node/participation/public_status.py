@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from murmura.node.participation.participation import Participation
+from murmura.protocols.leaving import LEAVING
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.run.public import PublicStatus
 
@@ -15,7 +16,7 @@ def public_status(participation: Participation) -> PublicStatus:
     progress = participation.progress()
     return PublicStatus(
         software=SOFTWARE_VERSION,
-        state=snapshot.state.value,
+        state=LEAVING if participation.is_leaving else snapshot.state.value,
         state_seconds=round(machine.lifecycle.since_seconds, 1),
         run=participation.membership.run_id if spec else None,
         run_name=spec.name if spec else None,

@@ -10,7 +10,7 @@ import functools
 import logging
 import shutil
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
@@ -193,7 +193,7 @@ class CheckpointFiles:
 
     # --- deleting ---
 
-    async def prune(self, needed: Sequence[str]) -> None:
+    async def prune(self, needed: Collection[str]) -> None:
         """Delete the expired checkpoints. See `Part.needs`."""
         await trio.to_thread.run_sync(self._forget_old, needed, limiter=self._writing)
 
@@ -223,7 +223,7 @@ class CheckpointFiles:
             for path in self._folder.rglob(f"*{PARTIAL_SUFFIX}"):
                 path.unlink()
 
-    def _forget_old(self, needed: Sequence[str]) -> None:
+    def _forget_old(self, needed: Collection[str]) -> None:
         """In a thread. Never raises, so writes proceed; failed deletions are retried after the next."""
         try:
             gone: Sequence[Checkpoint] = expired(

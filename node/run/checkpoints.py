@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -72,6 +72,7 @@ class Checkpoints:
         self._own_cadences = defaultdict[str, OwnCadence](lambda: OwnCadence(**every))
         self._send, self._offered = trio.open_memory_channel[tuple[Part, int, Copied, PartFacts]](0)
         self._skipped = 0
+        self._retained = frozenset[str]()
         self._passed_over: set[str] = set()
         """Parts that found the writer busy. Those based on them must not keep it busy every time."""
         self._begun = False
@@ -249,6 +250,10 @@ class Checkpoints:
         if self.unsaved:
             raise LostError(self.unsaved)
 
+    def retain(self, parts: Collection[str]) -> None:
+        """Keep the newest checkpoint of each of these parts, however old it is."""
+        self._retained = frozenset(parts)
+
     async def forget(self, part: str) -> None:
         """Delete the checkpoints of a part that this node no longer holds."""
         self._own_cadences.pop(part, None)
@@ -347,7 +352,7 @@ class Checkpoints:
         self.unwritten.pop(part.name, None)
         self._passed_over.discard(part.name)
         self._problems.note_written(part.name)
-        await self._files.prune(part.needs)
+        await self._files.prune(self._retained.union(part.needs))
 
     def _note_unwritten(self, part: Part, error: Exception) -> None:
         if isinstance(error, OSError):

@@ -132,6 +132,7 @@ def export_runs(
         facts = export_checkpoints(
             path, spec, found, step=step, options=options, final=final, refused=refused, start=start
         )
+        warnings += facts.get("warnings", ())
         warnings += histories[0].until(facts["step"]).warnings
         if diverged and any(run.best for run in runs):
             warnings += best_model_advice(spec, histories[0].best)

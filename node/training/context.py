@@ -44,6 +44,7 @@ def context_of(participation: Participation, run: RunSpec | None = None) -> RunC
         was_alone=lambda: _was_alone(participation),
         contributions=participation.ledger,
         name=machine.config.name,
+        name_of=participation.names.name_of,
         excludes=lambda peer: machine.banning.is_banned(peer) or allowlist.refuses(peer),
         is_expelled=lambda peer: peer in allowlist.access.banned,
         files=participation.transfers.given,

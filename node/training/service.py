@@ -60,6 +60,7 @@ from murmura.swarm.mode import (
     Publishing,
     Replacing,
     Replicating,
+    ServesResults,
     StageMissingError,
     StoresResults,
 )
@@ -341,6 +342,9 @@ class TrainingService:
 
     def replacing(self) -> Replacing | None:
         return self._mode if isinstance(self._mode, Replacing) else None
+
+    def serves_results(self) -> ServesResults | None:
+        return self._mode if isinstance(self._mode, ServesResults) else None
 
     def is_replicating(self) -> bool:
         return isinstance(self._mode, Replicating) and self._mode.is_replicating()

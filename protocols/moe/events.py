@@ -128,6 +128,14 @@ class HandedOver:
     """The new generation, as reported by the successor."""
 
 
+@dataclass(frozen=True, slots=True)
+class GivenUp:
+    """An operator accepts any snapshot of this missing expert, or else its initial weights."""
+
+    now_s: float
+    uid: ExpertUID
+
+
 Event: TypeAlias = (
     Tick
     | NodesSeen
@@ -142,6 +150,7 @@ Event: TypeAlias = (
     | SnapshotKept
     | HandOverOffered
     | HandedOver
+    | GivenUp
     | DrainWanted
 )
 

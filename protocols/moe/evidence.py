@@ -6,7 +6,7 @@ Any peer can sign a snapshot for any generation, so a snapshot is trusted only i
 - nodes that know the signer have had their turn, and another node keeps it or saw the signer host it.
 
 Our own observations rank above reports, then fetchable snapshots above failed ones, then the newest.
-An expert is reinitialized only after the wait for silent, down or better-informed nodes has ended.
+Creation is proposed only after the wait for silent, down or better-informed nodes; see `safeguard`.
 """
 
 from __future__ import annotations
@@ -18,8 +18,10 @@ from typing import Final, Literal, TypeAlias
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.events import OffersFound
 from murmura.protocols.moe.membership import Membership
-from murmura.protocols.moe.messages import HOSTS_MAX, SnapshotOffer
+from murmura.protocols.moe.messages import HOSTS_MAX, Seen, SnapshotOffer
 
+ASKED_MAX: Final = 32
+"""Maximum nodes queried for a snapshot. Its keepers come first in the expert's `preference`."""
 GIVE_UP_S: Final = 60.0
 """Once an expert has been missing this long, stop waiting for nodes that are down."""
 SILENT_S: Final = 180.0
@@ -59,6 +61,12 @@ class Memory:
     """Root of the snapshot that we fetch, or fetched last."""
     failures: set[bytes] = field(default_factory=set)
     """Roots of snapshots that could not be fetched."""
+    reported: Seen | None = None
+    """The last host according to other nodes. It vouches for no snapshot."""
+    awaited_s: float | None = None
+    """When `safeguard` last made this node wait for it."""
+    is_given_up: bool = False
+    """An operator has decided to stop waiting for it."""
 
     def seen(self, generation: int, host: PeerID) -> None:
         """Record a host that the DHT lists."""
@@ -72,9 +80,25 @@ class Memory:
     def last_host(self) -> PeerID | None:
         return next(reversed(self.hosts.values()), None)
 
+    @property
+    def last_known(self) -> Seen | None:
+        """The last host that this node saw, or else heard of."""
+        return next((Seen(*pair) for pair in reversed(self.hosts.items())), self.reported)
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether creating it now would replace an earlier state."""
+        return self.epoch > 0 or self.is_given_up
+
+    def hear(self, event: OffersFound) -> None:
+        hosts = (seen for _, seen in event.seen)
+        self.reported = max(hosts, key=lambda seen: seen.epoch, default=self.reported)
+
     def found(self) -> None:
         """Mark the expert as no longer missing."""
         self.missing_since_s = None
+        self.awaited_s = None
+        self.is_given_up = False
         self.failed = 0
         self.offered = False
         self.failures.clear()

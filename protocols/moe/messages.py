@@ -46,7 +46,8 @@ REPLICAS_MAX: Final = 4
 UIDText: TypeAlias = Annotated[str, Size(1, UID_CHARACTERS_MAX)]
 Generation: TypeAlias = Annotated[int, Range(0, (1 << 53) - 1)]
 """Orders an expert's successive hosts (see `generation`); 0 if unknown."""
-Version: TypeAlias = Annotated[int, Range(0, (1 << 53) - 1)]
+VERSION_MAX: Final = (1 << 53) - 1
+Version: TypeAlias = Annotated[int, Range(0, VERSION_MAX)]
 """Optimizer steps. Resuming from the maximum still leaves room to count on within 64 bits."""
 
 

@@ -5,9 +5,9 @@
 | we hosted it last, restarted, and have its state | reclaim our newest copy, in a newer generation |
 | it never had a host, and enough nodes are known | the assigned node creates it, in a first generation |
 | its host is gone, and a snapshot exists | the assigned node adopts that state, in a newer generation |
-| its host is gone, and no node has a snapshot | it counts as lost; reinitialize it in a first generation |
+| its host is gone, and no node has a snapshot | wait (`safeguard`); once given up, create it in a first generation |
 | its host's outputs do not match its state | the node that detected this adopts it |
-| we host it, and another claim ranks higher | drop it, and keep our state as a snapshot |
+| we host it, and another claim ranks higher | drop it, and take it back if our state is further (`returning`) |
 | we host it, and are leaving or over our share | freeze it; a successor fetches it, in a newer generation |
 
 Rules:
@@ -15,9 +15,7 @@ Rules:
   expert, but never in the same generation. The lower one sees this in the DHT and drops the expert. A
   caller that reports a newer generation triggers an immediate lookup, but never displaces a host itself.
 - An unresponsive host is probed, and its experts become orphans only if the probe fails too.
-- A snapshot is trusted if its signer was seen as the host (`evidence`). An expert is reinitialized only
-  when all nodes report no snapshot, or after minutes. It then gets a first generation, so any node
-  that still has the trained state outranks it.
+- A snapshot is trusted if its signer was seen as the host (`evidence`).
 - A handover is accepted only from the host that the DHT lists.
 - A restarted node reclaims its last experts, and leaves the rest to their hosts for a minute (`returning`).
 """
@@ -45,6 +43,7 @@ from murmura.protocols.moe.events import (
     Event,
     FindSnapshots,
     FoundFalse,
+    GivenUp,
     HandedOver,
     HandOverOffered,
     HandOverTo,
@@ -62,11 +61,12 @@ from murmura.protocols.moe.events import (
     Suspected,
     TakeSnapshot,
 )
-from murmura.protocols.moe.evidence import UNSEEN_S, Memory, choose
+from murmura.protocols.moe.evidence import ASKED_MAX, UNSEEN_S, Memory, choose
 from murmura.protocols.moe.generation import changes, next_generation, plausible
 from murmura.protocols.moe.membership import DISTRUST_S, Membership
 from murmura.protocols.moe.messages import Seen, SnapshotOffer
-from murmura.protocols.moe.returning import Returning
+from murmura.protocols.moe.returning import Returning, learn_of_successor
+from murmura.protocols.moe.safeguard import ASK_AGAIN_S, Safeguard
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.moe.view import HostRecord
 
@@ -79,8 +79,6 @@ HAND_OVERS_MAX: Final = 4
 """Maximum concurrent handovers. Each freezes an expert."""
 SNAPSHOT_AGAIN_S: Final = 1.0
 """Retry delay for a snapshot that too few keepers stored."""
-ASKED_MAX: Final = 32
-"""Maximum nodes queried for a snapshot. Its keepers come first in the expert's `preference`."""
 
 
 @dataclass(slots=True)
@@ -131,6 +129,7 @@ class Placement:
     taken_back: int = 0
     membership: Membership = field(default_factory=Membership)
     starts_evenly: bool = field(default=False, kw_only=True)
+    safeguard: Safeguard = field(default_factory=Safeguard, kw_only=True)
     _host_records: Mapping[ExpertUID, Sequence[HostRecord]] | None = None
     _memory: dict[ExpertUID, Memory] = field(init=False)
     _busy: dict[ExpertUID, str] = field(default_factory=dict)
@@ -148,7 +147,7 @@ class Placement:
 
     def __post_init__(self) -> None:
         self._memory = {uid: Memory() for uid in self.uids}
-        self._returning = Returning(self.me)
+        self._returning = Returning(self.me, is_exact=self.safeguard.needs_all)
 
     def restore(
         self,
@@ -163,6 +162,8 @@ class Placement:
           offers: the locally stored snapshots, including our own.
         """
         self._returning.restore(now_s, self._memory, seen, offers)
+        were_created = not self.safeguard.needs_all or all(m.epoch for m in self._memory.values())
+        self.safeguard.is_trained |= were_created and any(o.version for o in offers.values())
 
     def start(self, now_s: float) -> Sequence[Effect]:
         self._rebalance_at_s = now_s + 2 * REBALANCE_S
@@ -204,6 +205,9 @@ class Placement:
                 return self._hand_over_offered(peer, offer, uid)
             case HandedOver():
                 return self._handed_over(event)
+            case GivenUp(_, uid):
+                self._memory[uid].is_given_up = self._memory[uid].missing_since_s is not None
+                return ()
             case DrainWanted(now_s):
                 self.draining = True
                 return self._hand_over_all(now_s)
@@ -227,7 +231,7 @@ class Placement:
 
     def protects(self, uid: ExpertUID, now_s: float) -> bool:
         """Tell whether to refuse a host's snapshot for now, because it would replace our own state."""
-        return self._returning.protects(uid, now_s)
+        return uid in self.own or self._returning.protects(uid, now_s)
 
     @property
     def returning_until_s(self) -> float:
@@ -250,6 +254,11 @@ class Placement:
     def orphans(self) -> int:
         """Experts with no known host."""
         return sum(memory.missing_since_s is not None for memory in self._memory.values())
+
+    @property
+    def memories(self) -> Mapping[ExpertUID, Memory]:
+        """This node's observations, for reading."""
+        return self._memory
 
     # --- what others have ---
 
@@ -275,6 +284,8 @@ class Placement:
             if own is not None and live and live[0] < HostRecord(own.epoch, self.me):
                 effects += self._give_way(uid)
                 self._returning.superseded(uid, now_s)
+                if self.safeguard.is_trained and not (own.moving or self.draining):
+                    self._returning.contest(uid, own.epoch, now_s)
         return effects
 
     def _live_host_records(self, uid: ExpertUID) -> Sequence[HostRecord]:
@@ -316,8 +327,7 @@ class Placement:
             if memory.missing_since_s is not None and uid not in self.own
         ]
         if orphans:
-            left = self._returning.leaves_alone
-            orphans = [uid for uid in orphans if not left(self._memory[uid], now_s)]
+            orphans = [uid for uid in orphans if self._is_due(self._memory[uid], now_s)]
             effects += self._take(now_s, orphans) or self._make_room(now_s, orphans)
             self._rebalance_at_s = now_s + REBALANCE_S
         elif now_s >= self._rebalance_at_s:
@@ -325,10 +335,14 @@ class Placement:
             effects += self._rebalance(now_s)
         return effects
 
+    def _is_due(self, memory: Memory, now_s: float) -> bool:
+        rests = memory.awaited_s is not None and now_s < memory.awaited_s + ASK_AGAIN_S
+        return memory.is_given_up or not (rests or self._returning.leaves_alone(memory, now_s))
+
     def _may_begin(self) -> bool:
         """Delay creating experts until nodes that start together have discovered each other."""
         if not self._begun:
-            seen = any(memory.epoch for memory in self._memory.values())
+            seen = self.safeguard.is_trained or any(m.epoch for m in self._memory.values())
             self._begun = seen or len(self._live_capacities()) >= self.nodes_to_start
         return self._begun
 
@@ -367,7 +381,7 @@ class Placement:
 
     def _first_share(self, now_s: float) -> int | None:
         """Return how many experts to have while the nodes create them; None if there is no limit."""
-        if not self.starts_evenly:
+        if not self.starts_evenly or self.safeguard.is_trained:
             return None
         uncreated = sum(not memory.epoch for memory in self._memory.values())
         if uncreated != self._uncreated:
@@ -398,13 +412,16 @@ class Placement:
         if memory.missing_since_s is None:  # it has found a host meanwhile
             del self._busy[uid]
             return ()
+        memory.hear(event)
         choice = choose(event, memory, self.me, self.membership)
+        failed = {self.me, *self.membership.false_until_s}
+        choice = self.safeguard.review(choice, event, memory, failed)
         if choice == "wait":
             del self._busy[uid]  # ask again
             return ()
         self._busy[uid] = "create" if choice == "create" else "adopt"
         if choice == "create":
-            return [Create(uid, next_generation(0, self.rng), lost=memory.epoch > 0)]
+            return [Create(uid, next_generation(0, self.rng), lost=memory.is_lost)]
         offer, donors = choice
         memory.tried = offer.root
         base = offer.epoch if plausible(offer.epoch) else 0
@@ -419,7 +436,12 @@ class Placement:
         if found is not None and self._returning.asks_again(event, live):
             del self._busy[uid]
             return ()
-        if found is None or not self._returning.prevails(found[0], event, live):
+        if (
+            found is None
+            or self.safeguard.is_behind_final(uid, found[0])
+            or (not live and learn_of_successor(found[0], event, memory))
+            or not self._returning.prevails(found[0], event, live)
+        ):
             del self._busy[uid], self._returning.ours[uid]
             return ()
         offer, donors = found
@@ -436,7 +458,7 @@ class Placement:
             self._returning.superseded(uid, now_s)
             return [Drop(uid, "superseded")]
         self.created += how == "create"
-        self.lost += how == "create" and memory.epoch > 0
+        self.lost += how == "create" and memory.is_lost
         self.adopted += how == "adopt"
         self.taken_over += how == "take over"
         self.taken_back += how == "take back"

@@ -6,6 +6,7 @@
   resumed from a stale snapshot. A host that does not respond is asked again.
 - A stale copy may be handed over before its host learns of the return, and so get the higher generation.
   For a minute after reclaiming an expert, versions are therefore compared again if it is superseded.
+- A running host that is superseded, as after a partition, compares likewise, at most once a minute.
 - Other experts not seen alive are left to their hosts for a minute: all nodes may restart, in any order.
 - The DHT may still list hosts that went down with it, so a generation it already knew proves no liveness.
 """
@@ -20,7 +21,7 @@ from typing import Final
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.events import OffersFound
 from murmura.protocols.moe.evidence import Memory
-from murmura.protocols.moe.generation import changes
+from murmura.protocols.moe.generation import changes, plausible
 from murmura.protocols.moe.messages import Seen, SnapshotOffer
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.moe.view import HostRecord
@@ -54,6 +55,22 @@ def _host_version(event: OffersFound, live: Sequence[HostRecord]) -> int | None:
     return None
 
 
+def learn_of_successor(ours: SnapshotOffer, event: OffersFound, memory: Memory) -> bool:
+    """Note hosts that came and went in our absence, if a third node keeps their further state."""
+    later = [
+        offer
+        for keeper, offer in event.offers
+        if offer.host not in (keeper, ours.host)
+        and plausible(offer.epoch)
+        and offer.epoch > ours.epoch
+        and offer.version > ours.version
+    ]
+    for offer in sorted(later, key=lambda offer: offer.age)[-1:]:
+        memory.seen(offer.epoch, offer.host)
+        memory.epoch = max(memory.epoch, offer.epoch)
+    return bool(later)
+
+
 @dataclass(slots=True)
 class Returning:
     """One node's recovery state. Empty on its first start."""
@@ -71,6 +88,15 @@ class Returning:
     _unanswered: set[ExpertUID] = field(default_factory=set)
     """Experts whose later host did not respond."""
     _compares_until_s: float = -math.inf
+    is_exact: bool = field(default=False, kw_only=True)
+    """Any lead counts, because an expert takes only one step for each step of the run."""
+    _contested: set[ExpertUID] = field(default_factory=set)
+    """Those of `ours` that were superseded while they ran here."""
+    _contested_s: dict[ExpertUID, float] = field(default_factory=dict)
+
+    @property
+    def _lead_min(self) -> int:
+        return 0 if self.is_exact else LEAD_MIN
 
     def restore(
         self,
@@ -99,6 +125,7 @@ class Returning:
         """An expert runs here now."""
         self.ours.pop(uid, None)
         self._unanswered.discard(uid)
+        self._contested.discard(uid)
         if taken_back and self.may_be_further(uid):
             self._regained[uid] = generation
             self._generations[uid].add(generation)
@@ -111,6 +138,17 @@ class Returning:
             self.ours[uid] = generation
             self._compares_until_s = now_s + RETURN_S
 
+    def contest(self, uid: ExpertUID, generation: int, now_s: float) -> None:
+        """Compare with the host that has superseded us. The pause keeps two from taking turns."""
+        if uid in self.ours or now_s < self._contested_s.get(uid, -math.inf) + RETURN_S:
+            return
+        self.ours[uid] = generation
+        self._generations[uid] = {generation}
+        self._versions.pop(uid, None)
+        self._contested.add(uid)
+        self._contested_s[uid] = now_s
+        self._compares_until_s = now_s + RETURN_S
+
     def handed_over(self, uid: ExpertUID) -> None:
         """A successor has our state, so no copy of ours is taken back any more."""
         for known in (self._regained, self._versions, self._generations):
@@ -122,11 +160,13 @@ class Returning:
 
     def is_ours_still(self, uid: ExpertUID, live: Sequence[HostRecord]) -> bool:
         """Return whether no node has continued training from our state or a later one."""
+        if uid in self._contested:
+            return False
         return not live or live[0].epoch < self.ours[uid] or changes(live[0].epoch) == 1
 
     def may_be_further(self, uid: ExpertUID) -> bool:
         """Tell whether our copy has enough steps to be compared with that of another host."""
-        return self._versions.get(uid, 0) > LEAD_MIN
+        return uid in self._contested or self._versions.get(uid, 0) > self._lead_min
 
     def is_pending(self, uid: ExpertUID) -> bool:
         """Tell whether our copy has yet to be compared with that of another host."""
@@ -137,12 +177,15 @@ class Returning:
         if self.is_ours_still(event.uid, live) or _host_version(event, live) is not None:
             return False
         self._unanswered.add(event.uid)
-        return self.protects(event.uid, event.now_s)
+        is_orphan = event.uid in self._contested and not live
+        return self.protects(event.uid, event.now_s) and not is_orphan
 
     def prevails(self, ours: SnapshotOffer, event: OffersFound, live: Sequence[HostRecord]) -> bool:
         """Tell whether to take an expert back. Only its host can say how far it is now."""
         theirs = _host_version(event, live)
-        if theirs is not None and abs(ours.version - theirs) > LEAD_MIN:
+        is_recreated = event.uid in self._contested and bool(live) and changes(live[0].epoch) == 1
+        lead_min = 0 if is_recreated else self._lead_min
+        if theirs is not None and abs(ours.version - theirs) > lead_min:
             return ours.version > theirs
         # If a later host is gone without an answer, its keepers may have more than we do.
         return event.uid not in self._unanswered and self.is_ours_still(event.uid, live)

@@ -28,6 +28,8 @@ class StoredModel:
     """Metadata that the mode adds to the export."""
     flaw: str = ""
     """Why it is less than the trained model, as in `2 experts were given up`."""
+    warnings: tuple[str, ...] = ()
+    """What the status of a running node would say about it."""
 
 
 class PartsMissingError(ExportError):

@@ -32,7 +32,10 @@ _READ_BYTES: Final = 1 << 20
 class FileFetcher:
     """A node's file downloader. `codec` is the thread for hashing."""
 
-    def __init__(self, caller: Caller, codec: ComputeThread) -> None:
+    def __init__(
+        self, caller: Caller, codec: ComputeThread, *, service: str = FILES_SERVICE
+    ) -> None:
+        self._service = service
         self._caller = caller
         self._codec = codec
         self._false: set[PeerID] = set()
@@ -61,7 +64,7 @@ class FileFetcher:
             self._codec,
             part=sha256,
             version=VERSION,
-            service=FILES_SERVICE,
+            service=self._service,
             progress=progress,
         )
         author, manifest = await self._manifest(chunks, donors, bytes_max)
@@ -81,7 +84,7 @@ class FileFetcher:
     ) -> tuple[PeerID, bytes]:
         """Return a donor, and what it serves under a name that is not a hash. Raises FetchError."""
         chunks = ChunkFetch(
-            self._caller, self._codec, part=name, version=VERSION, service=FILES_SERVICE
+            self._caller, self._codec, part=name, version=VERSION, service=self._service
         )
         donors = [donor for donor in donors if donor not in self._false]
         author, manifest = await self._manifest(chunks, donors, bytes_max)

@@ -87,6 +87,13 @@ class Holding:
         signed = replace(card, version=version).signed(context.run.run_id, context.signer)
         await replication.add(signed, data)
 
+    def result_files(self) -> Mapping[str, str] | None:
+        """See `swarm.mode.ServesResults`."""
+        if self.replication is None:
+            return None
+        experts = by_name(self.replication.catalog.listing.cards)
+        return {card.sha256: f"the expert {name}" for name, card in experts.items()}
+
     def _loaded(self) -> Replication:
         if self.replication is None:
             raise NotReadyError("this node has not loaded the run's experts yet")

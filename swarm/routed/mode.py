@@ -159,6 +159,9 @@ class RoutedMode:
         catalog = replication.catalog
         return bool(catalog.wanted() or (catalog.own and catalog.copies < len(catalog.members)))
 
+    def result_files(self) -> Mapping[str, str] | None:
+        return self._holding.result_files()
+
     def unsaved(self) -> Mapping[str, str]:
         """See `swarm.mode.StoresResults`."""
         replication = self._holding.replication

@@ -72,8 +72,14 @@ class Team:
 
     def stop(self):
         """The guest leaves by command, and the others get a signal."""
-        answer = self.guest.json("leave")
-        assert bool(answer["holders"]) == bool(MODES[self.run.mode].stages(self.run))
+        if self.has(Feature.SHARED_MODEL):
+            answer = self.guest.json("leave")
+            assert answer["holders"]
+            assert not answer["remaining"]
+        else:
+            with pytest.raises(NodeError, match="only this node has its own unpublished work"):
+                self.guest.command("leave")
+            assert self.guest.json("leave", "--force")["remaining"]
         assert self.guest.daemon.process.wait(PATIENCE_S) == 0
         assert set(stop_all(member.daemon for member in self.members[:-1]).values()) == {0}
 

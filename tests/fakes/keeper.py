@@ -33,6 +33,12 @@ class NothingKept:
     async def offer_own(self, part: object, compute: object) -> None:
         await trio.lowlevel.checkpoint()
 
+    async def save(self, part: object, compute: object) -> bool:
+        return True
+
+    def retain(self, parts: object) -> None:
+        pass
+
     async def forget(self, part: str) -> None:
         await trio.lowlevel.checkpoint()
 

@@ -39,7 +39,7 @@ _MARGIN_S = 10.0
 def command(*, deadline: float | None, no_wait: bool, as_json: bool, node: ChosenNode) -> int:
     """Stop the node gracefully: finish in-flight work, hand over its state and exit.
 
-    `murmura stop` and `murmura drain` are the same command. To leave a pipeline for good, use
+    `murmura stop` and `murmura drain` are the same command. To leave a run for good, use
     `murmura leave`.
     """
     began_s = time.monotonic()

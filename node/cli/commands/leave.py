@@ -22,19 +22,26 @@ _REPORT_S: Final = 3.0
 
 
 @click.command()
+@click.option(
+    "--force", is_flag=True, help="Leave even if something remains that only this node has."
+)
 @json_option
 @node_options
-def command(*, as_json: bool, node: ChosenNode) -> None:
-    """Leave the run for good: hand over this node's stage of a pipeline, and then stop.
+def command(*, as_json: bool, node: ChosenNode, force: bool = False) -> None:
+    """Leave the run for good: hand over whatever only this node has, and then stop.
 
-    Unlike `murmura stop`, it takes as long as the upload needs, so that no step is lost. If members
-    keep no copies of the stages, it waits for a replacement. Ctrl-C ends only this command, and
-    `murmura stop` ends the handover. In other modes, it is the same as `murmura stop`.
+    That is its stage or experts, its copies of others', a model that is further than theirs, and the
+    run's data and base model. If it succeeds, the run no longer needs the state directory.
+    Otherwise it says what remains.
+
+    Unlike `murmura stop`, it takes as long as the upload needs. If a pipeline's members keep no
+    copies, it waits for a replacement. Ctrl-C ends only this command, and `murmura stop` ends the
+    handover.
     """
     began_s = time.monotonic()
     with node.connect() as request, node.connect() as watch, node.connect() as end:
         end.ask("ended")
-        request.ask("leave")
+        request.ask("leave", force=force)
         _show_progress(request, watch)
         answer = request.answer(TIMEOUT_S)
         lost = wait_for_exit(watch, end, answer.pop("deadline_seconds"))
@@ -42,9 +49,15 @@ def command(*, as_json: bool, node: ChosenNode) -> None:
         click.echo(f"warning: {complete_hints(warning)}", err=True)
     if lost and not answer["holders"]:
         raise LostError(lost)
+    remaining = answer.setdefault("remaining", [])  # an earlier release names none
     if answer["stage"] is not None and not answer["holders"]:
+        remaining.insert(0, f"stage {answer['stage']}")
+    problem = f"no member took {shown('; '.join(remaining))}"
+    if remaining and force:
+        click.echo(f"warning: {problem}", err=True)
+    elif remaining:
         raise NodeError(
-            f"the node has stopped, but no member took stage {answer['stage']}",
+            f"the node has stopped, but {problem}",
             "keep its state directory; once others are online, use `murmura run` and leave again",
         )
     seconds = round(time.monotonic() - began_s, 2)
@@ -69,8 +82,10 @@ def _show_progress(request: ControlClient, watch: ControlClient) -> None:
 
 
 def _outcome(answer: dict[str, Any]) -> str:
-    if answer["stage"] is None:
+    if answer["remaining"] or not answer["holders"]:
         return ""
     names = (one["name"] or PeerID.from_text(one["peer_id"]).short for one in answer["holders"])
     holders = shown(", ".join(names))
+    if answer["stage"] is None:
+        return f"everything that this node held is now with {holders}; "
     return f"handed over stage {answer['stage']} at step {answer['step']:,} to {holders}; "

@@ -7,14 +7,15 @@ import click
 from murmura.node import exit_codes
 from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.cli.options import json_option, node_options, print_json
+from murmura.protocols.shown import shown
 
 
 @click.command()
 @click.option(
     "--force",
     is_flag=True,
-    help="Instead, make a stalled pipeline continue without its missing members, even if the rest"
-    " have no quorum. Use it on one node, and only if they are gone for good.",
+    help="Instead, make a stalled run continue without its missing members: a pipeline without a"
+    " quorum, or a moe run from backups or initial weights. Use it on one node, and only if they are gone for good.",
 )
 @json_option
 @node_options
@@ -25,7 +26,8 @@ def command(*, as_json: bool, node: ChosenNode, force: bool = False) -> int:
     if as_json:
         print_json(answer)
     elif force:
-        click.echo("no longer waiting: training continues once every stage has a host")
+        lost = answer.get("lost") or "training continues once every stage has a host"
+        click.echo(f"no longer waiting: {shown(lost)}")
     elif answer["paused"]:
         click.echo(f"still paused: {answer['reason']}")
     elif answer.get("delay"):

@@ -170,10 +170,13 @@ def test_a_stale_copy_that_changes_hands_meanwhile_is_compared_again(
     assert core.protects(UID, 1.6) == taken
 
 
-def test_it_gives_way_as_any_host_does_a_minute_after_it_took_an_expert_back() -> None:
+def test_it_compares_as_any_host_does_a_minute_after_it_took_an_expert_back() -> None:
     core, generation = taking_back()
     core.handle(Hosted(1.0, UID, generation))
     core.handle(moved(1.0 + RETURN_S))
+    assert find(core, 1.5 + RETURN_S) == [UID]
+    theirs = offer(100, host=NEXT, generation=MOVED)
+    assert not found(core, (ME, offer(100, generation=generation)), (NEXT, theirs))
     assert not core.to_take_back
 
 

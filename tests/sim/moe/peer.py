@@ -20,6 +20,7 @@ from murmura.protocols.moe.events import (
     Doubt,
     Drop,
     FindSnapshots,
+    GivenUp,
     HandedOver,
     HandOverOffered,
     HandOverTo,
@@ -210,7 +211,17 @@ class MoePeer(SimPeer):
 
     def _look_again(self) -> None:
         self.look()
+        self._operate()
         self.later(_LOOK_S, self._look_again)
+
+    def _operate(self) -> None:
+        """Give up the awaited experts: in every second world at once, otherwise after healing."""
+        world = self.world
+        self.core.safeguard.is_trained |= world.is_trained
+        if world.seed % 2 or world.healed_s is not None:
+            for uid, memory in self.core.memories.items():
+                if memory.awaited_s is not None and not memory.is_given_up:
+                    self.feed(GivenUp(self.now_s, uid))
 
     def look(self) -> None:
         """Look up what is due or asked for."""
@@ -360,6 +371,8 @@ class MoePeer(SimPeer):
         if expert is not None:
             self.note(HostingEnded(uid, expert.epoch))
         held = self.own.pop(uid, None)
+        if expert is not None and expert.version:
+            held = Held(offer_of(expert.state, self.peer_id), expert.state)
         if held is not None and superseded and self.store.put_own(uid, held.offer):
             self.kept[uid] = held.state
 
@@ -648,6 +661,7 @@ class MoePeer(SimPeer):
             return
         if call.version is not None:
             expert.version += 1
+            self.world.is_trained = True
             if self.experts.get(expert.uid) is expert:
                 self.note(
                     ExpertStepped(expert.uid, expert.epoch, expert.version, call.known_generation)

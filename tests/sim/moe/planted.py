@@ -7,7 +7,7 @@ import math
 from collections import deque
 from typing import Any, Final
 
-from murmura.protocols.moe import evidence, placement, replicas, returning
+from murmura.protocols.moe import evidence, placement, replicas, returning, safeguard
 from murmura.protocols.moe.admission import judge_call
 from murmura.protocols.moe.announcements import Announcements
 from murmura.protocols.moe.events import Adopt, AnswerHandOver, HandedOver, Left
@@ -46,6 +46,7 @@ from tests.sim.moe.checkers import (
     SearchIsQuick,
     TakesBackTheNewest,
     TrafficBounded,
+    WaitsForItsHolder,
 )
 
 # --- replacements; each is the original with one thing wrong ---
@@ -319,6 +320,8 @@ SUITE: Final = (
     Planted("what was handed over is taken back", TakesBackTheNewest, ((Returning, "restore", _takes_all_back),)),
     Planted("a record of who died as well is believed", GoesOnWhereItWas, ((Returning, "restore", _believes_records), _NO_LEAD), first_seed=30),
     Planted("who has taken an expert over is not remembered", TakesBackTheNewest, ((Placement, "_handed_over", _forgets_successors),), first_seed=13),
+    Planted("an expert that no present node has is reinitialized", WaitsForItsHolder, ((safeguard.Safeguard, "_is_new", lambda *_: True),)),
+    Planted("an isolated node adopts", WaitsForItsHolder, ((safeguard, "_is_isolated", lambda *_: False),)),
     Planted("an epoch is not drawn", OneHostPerGeneration, ((placement, "next_generation", _count_only),)),
     Planted("a replaced copy is sent gradients", NoOlderSteps, ((PrefixView, "overtaken", _never_overtaken),)),
     Planted("nobody gives way", OneHostSoon, ((Placement, "_give_way", _keeps_it),)),

@@ -79,6 +79,7 @@ class MoeWorld(World[MoePeer]):
         self.checkpoint_s = checkpoint_s * scale
         self.staleness_max = staleness_max
         self.replicas = replicas
+        self.is_trained = False
         long = replicas and random.Random(f"long/{seed}").random() < _LONG
         self.settle_s = _LONG_S if long else SETTLE_S
         self.batch_s = batch_s * scale

@@ -30,6 +30,7 @@ from tests.sim.moe.checkers.snapshots import (
     NobodyHonestBlamed,
     NothingIsLost,
     OnlyWhatAHostSigned,
+    WaitsForItsHolder,
 )
 
 ALL: tuple[type[Checker], ...] = (
@@ -39,6 +40,7 @@ ALL: tuple[type[Checker], ...] = (
     CapacityIsKept,
     HandOverLosesNothing,
     NothingIsLost,
+    WaitsForItsHolder,
     OnlyWhatAHostSigned,
     KeptIsGenuine,
     CopiesAreClose,
@@ -83,4 +85,5 @@ __all__ = [
     "SearchIsQuick",
     "TakesBackTheNewest",
     "TrafficBounded",
+    "WaitsForItsHolder",
 ]

@@ -96,8 +96,12 @@ class TakesBackTheNewest(TenureChecker):
         if peer.core._busy.get(note.uid) != "take back":
             return
         origin = note.origin
+        assert origin is not None
+        before = self.tenures[note.uid][origin.epoch]
+        if (before.host, before.lifecycle) == life_of(peer):
+            return  # it was superseded while it ran, so the disk plays no part
         held = peer.found.held[note.uid]
-        if origin is None or (origin.epoch, origin.version) < held.offer.age:
+        if (origin.epoch, origin.version) < held.offer.age:
             raise self.broken(f"{peer.name} takes {note.uid} back as {origin}, and had {held}")
         if origin.epoch <= self._given.get((peer.peer_id, note.uid), -1):
             raise self.broken(f"{peer.name} takes {note.uid} back, which it had handed over")

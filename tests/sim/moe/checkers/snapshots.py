@@ -9,6 +9,8 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.events import (
     Adopt,
     Create,
+    FindSnapshots,
+    GivenUp,
     HandedOver,
     HandOverOffered,
     HandOverTo,
@@ -95,6 +97,49 @@ class NothingIsLost(TenureChecker):
             )
 
 
+class WaitsForItsHolder(Checker):
+    """Unless an operator gives it up, a trained run's expert is neither recreated nor adopted in isolation."""
+
+    promise = "waits for its holder"
+
+    def __init__(self, world: MoeWorld) -> None:
+        super().__init__(world)
+        self._given_up: set[tuple[Lifecycle, ExpertUID]] = set()
+        self._answering: dict[tuple[Lifecycle, ExpertUID], set[PeerID]] = {}
+
+    @on(GivenUp)
+    def gives_up(self, peer: MoePeer, event: GivenUp) -> None:
+        self._given_up.add((life_of(peer), event.uid))
+
+    @on(Hosted)
+    def hosts(self, peer: MoePeer, event: Hosted) -> None:
+        self._given_up.discard((life_of(peer), event.uid))
+
+    @on(FindSnapshots)
+    def asks(self, peer: MoePeer, effect: FindSnapshots) -> None:
+        self._answering[life_of(peer), effect.uid] = set(effect.nodes)
+
+    @on(OffersFound)
+    def finds(self, peer: MoePeer, event: OffersFound) -> None:
+        self._answering[life_of(peer), event.uid] -= set(event.silent)
+
+    @on(Create)
+    def creates(self, peer: MoePeer, effect: Create) -> None:
+        if peer.core.seen(effect.uid) and self._must_wait(peer, effect.uid):
+            raise self.broken(f"{peer.name} reinitializes {effect.uid} unasked")
+
+    @on(Adopt)
+    def adopts(self, peer: MoePeer, effect: Adopt) -> None:
+        uid = effect.uid
+        if peer.core._busy[uid] != "adopt" or peer.core.memories[uid].last_host == peer.peer_id:
+            return
+        if not self._answering[life_of(peer), uid] and self._must_wait(peer, uid):
+            raise self.broken(f"{peer.name} adopts {uid} although no other node answers")
+
+    def _must_wait(self, peer: MoePeer, uid: ExpertUID) -> bool:
+        return peer.core.safeguard.is_trained and (life_of(peer), uid) not in self._given_up
+
+
 class OnlyWhatAHostSigned(TenureChecker):
     """An expert goes on only from what its host signed while it had it; an orphan from a host's that its adopter saw, if any."""
 
@@ -106,6 +151,8 @@ class OnlyWhatAHostSigned(TenureChecker):
         self._offers: dict[tuple[Lifecycle, ExpertUID], list[SnapshotOffer]] = {}
         self._given: dict[tuple[Lifecycle, ExpertUID], SnapshotOffer] = {}
         self._successors: dict[tuple[Lifecycle, ExpertUID, int], PeerID] = {}
+        self._vouched: dict[tuple[PeerID, ExpertUID], set[tuple[int, PeerID]]] = {}
+        """Successors of a returning host, of which it learns from their keepers."""
 
     @on(HostRecordsSeen)
     def sees(self, peer: MoePeer, event: HostRecordsSeen) -> None:
@@ -139,6 +186,9 @@ class OnlyWhatAHostSigned(TenureChecker):
     def finds(self, peer: MoePeer, event: OffersFound) -> None:
         self._offers[life_of(peer), event.uid] = [offer for _, offer in event.offers]
         self._given.pop((life_of(peer), event.uid), None)
+        if peer.core._busy.get(event.uid) == "take back":
+            kept = {(o.epoch, o.host) for keeper, o in event.offers if keeper != o.host}
+            self._vouched.setdefault((peer.peer_id, event.uid), set()).update(kept)
 
     @on(Adopt)
     def adopts(self, peer: MoePeer, effect: Adopt) -> None:
@@ -154,7 +204,8 @@ class OnlyWhatAHostSigned(TenureChecker):
             return
         good = [o for o in offers or () if (o.epoch, o.host) in seen or o.host == peer.peer_id]
         kept = peer.store.offers.get(effect.uid)
-        if good and offer not in good and offer != kept:
+        is_vouched = (offer.epoch, offer.host) in self._vouched.get((peer.peer_id, effect.uid), ())
+        if good and offer not in good and offer != kept and not is_vouched:
             raise self.broken(f"{peer.name} adopts {offer}; a host that it saw signed {good}")
 
     def _takes_over(self, peer: MoePeer, effect: Adopt) -> None:

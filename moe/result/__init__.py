@@ -1,0 +1,1 @@
+"""The I/O shells of `protocols.moe.result`."""

@@ -1,0 +1,115 @@
+"""Exchanges reports with the other nodes of the run."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection, Mapping
+from typing import Final, TypeVar
+
+import trio
+
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.result.messages import (
+    MEMBERS_SERVICE,
+    Message,
+    Report,
+    decode_message_untrusted,
+    encode_message,
+)
+from murmura.swarm.calls import CALL_FAILURES, Caller
+
+log = logging.getLogger(__name__)
+
+Reply = TypeVar("Reply", bound=Message)
+
+LOOK_S: Final = 0.5
+_EVERY_S: Final = 5.0
+_CALL_S: Final = 10.0
+_SILENT_S: Final = 20.0
+"""A member's last report counts for this long."""
+_ASKED_MAX: Final = 64
+
+
+class Members:
+    """Sends `own` report to the `listed` nodes: news at once, and otherwise every few seconds."""
+
+    def __init__(
+        self, caller: Caller, own: Callable[[], Report], listed: Callable[[], Collection[PeerID]]
+    ) -> None:
+        self._caller = caller
+        self.own = own
+        self._listed = listed
+        self._heard: dict[PeerID, tuple[float, Report]] = {}
+        self._told: dict[PeerID, tuple[float, object]] = {}
+        self._asking: set[PeerID] = set()
+
+    @property
+    def reports(self) -> Mapping[PeerID, Report]:
+        since_s = trio.current_time() - _SILENT_S
+        return {peer: report for peer, (at_s, report) in self._heard.items() if at_s >= since_s}
+
+    @property
+    def has_asked_all(self) -> bool:
+        return all(peer in self._told for peer in self._peers)
+
+    @property
+    def _peers(self) -> list[PeerID]:
+        return sorted(self._listed())[:_ASKED_MAX]
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            while True:
+                listed = self._listed()
+                self._heard = {peer: item for peer, item in self._heard.items() if peer in listed}
+                self._told = {peer: item for peer, item in self._told.items() if peer in listed}
+                news = _news(self.own())
+                for peer in self._peers:
+                    at_s, told = self._told.get(peer, (0.0, None))
+                    is_due = told != news or trio.current_time() >= at_s + _EVERY_S
+                    if is_due and peer not in self._asking:
+                        self._asking.add(peer)
+                        nursery.start_soon(self._exchange, peer)
+                await trio.sleep(LOOK_S)
+
+    async def refresh(self) -> None:
+        """Exchange reports now, and forget the members that do not answer."""
+
+        async def renew(peer: PeerID) -> None:
+            if not await self._exchange(peer):
+                self._heard.pop(peer, None)
+
+        async with trio.open_nursery() as nursery:
+            for peer in self._peers:
+                nursery.start_soon(renew, peer)
+
+    def hear(self, peer: PeerID, report: Report) -> None:
+        if peer in self._listed() and report.revision == self.own().revision:
+            self._heard[peer] = trio.current_time(), report
+
+    async def ask(
+        self, peer: PeerID, message: Message, shape: type[Reply], deadline_s: float = _CALL_S
+    ) -> Reply | None:
+        try:
+            answer = await self._caller.call(
+                peer, MEMBERS_SERVICE, encode_message(message), deadline_s=deadline_s
+            )
+            with self._caller.guard.blaming(peer):
+                if isinstance(reply := decode_message_untrusted(answer.message), shape):
+                    return reply
+                raise RemoteProtocolError(f"the reply must be {shape.__name__}")
+        except CALL_FAILURES as error:
+            log.debug("no reply from a member: peer=%s reason=%s", peer, error)
+            return None
+
+    async def _exchange(self, peer: PeerID) -> bool:
+        own = self.own()
+        if (report := await self.ask(peer, own, Report)) is not None:
+            self.hear(peer, report)
+        self._told[peer] = trio.current_time(), _news(own)
+        self._asking.discard(peer)
+        return report is not None
+
+
+def _news(report: Report) -> object:
+    return report.is_done, report.final, report.stored, report.is_leaving, report.notes

@@ -1,0 +1,30 @@
+"""Whether a member stores a snapshot that a leaving node passes on. No clock and no I/O."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.evidence import Memory
+from murmura.protocols.moe.generation import plausible
+from murmura.protocols.moe.messages import SnapshotOffer
+
+
+def judge_deposit(
+    sender: PeerID,
+    offer: SnapshotOffer,
+    here: tuple[int, int] | None,
+    memory: Memory,
+    *,
+    is_hosted: bool,
+) -> Literal["kept", "fetch", "refuse"]:
+    """Any peer can sign a snapshot, so only that of a host that we saw replaces what we keep.
+
+    Args:
+      here: the generation and version of our own state of the expert, hosted or kept.
+    """
+    if here is not None and (here >= offer.age or here[1] >= offer.version):
+        return "kept"
+    is_witnessed = sender != offer.host and plausible(offer.epoch)
+    fills_gap = here is None and is_witnessed and memory.missing_since_s is not None
+    return "fetch" if not is_hosted and (memory.signed_by_a_host(offer) or fills_gap) else "refuse"
