@@ -15,9 +15,9 @@ from murmura.moe.architecture import architecture_of
 from murmura.moe.disk import part_name
 from murmura.moe.gathering import LiveExperts, mean_trunk
 from murmura.moe.info import TRUNK
+from murmura.moe.outcome import Outcome
 from murmura.moe.peer import ExpertPeer
 from murmura.moe.placing import ExpertPlacing
-from murmura.moe.result.outcome import Outcome
 from murmura.moe.stored import step_facts
 from murmura.protocols.moe.result.setbacks import flaw_of
 from murmura.protocols.moe.uid import ExpertUID

@@ -25,10 +25,10 @@ from murmura.moe.layer_calls import LayerCalls
 from murmura.moe.layer_client import LayerClient
 from murmura.moe.layer_host import LayerHost
 from murmura.moe.layer_trainer import LayerTrainer
+from murmura.moe.outcome import COMPLETE, FORCE_HINT, Outcome
 from murmura.moe.peer import ExpertPeer, PeerSettings
 from murmura.moe.placing import ExpertPlacing
-from murmura.moe.result.outcome import COMPLETE, FORCE_HINT, Outcome
-from murmura.moe.result.store import FINAL_PART
+from murmura.moe.result_store import FINAL_PART
 from murmura.moe.server import ROWS_MAX
 from murmura.moe.stored import HeldPart, Inventory, store_inventory
 from murmura.moe.table import call_figures, expert_rows, host_rows

@@ -3,7 +3,7 @@
 Every expert counts its own steps, and a node keeps old checkpoints of experts that have since moved
 to other hosts, so the checkpoints alone do not show which of them are current. A node therefore
 writes an inventory when it stops gracefully, and removes it when it starts. A finished run needs
-none, because the hashes of its parts are recorded (`moe.result.store`).
+none, because the hashes of its parts are recorded (`moe.result_store`).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from torch import Tensor
 from murmura.moe.architecture import architecture_of
 from murmura.moe.disk import part_name
 from murmura.moe.info import TRUNK, checkpoint_parts
-from murmura.moe.result.store import ResultStore, hash_of
+from murmura.moe.result_store import ResultStore, hash_of
 from murmura.protocols.ids import RunID
 from murmura.protocols.moe.result.messages import FinalModel
 from murmura.protocols.moe.result.setbacks import flaw_of, warnings_of

@@ -14,7 +14,7 @@ import trio
 from murmura.node.leaving.holdings import Holdings
 from murmura.node.participation.participation import Participation
 from murmura.protocols.ids import PeerID
-from murmura.protocols.leaving import Patience, model_holders, stays
+from murmura.protocols.run.leaving import Patience, model_holders, stays
 from murmura.protocols.run.public import STATUS_SERVICE, PublicStatus, public_status_untrusted
 from murmura.protocols.schema import encode
 from murmura.protocols.state_calls import StateCall

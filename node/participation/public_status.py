@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from murmura.node.participation.participation import Participation
-from murmura.protocols.leaving import LEAVING
 from murmura.protocols.replies import SOFTWARE_VERSION
+from murmura.protocols.run.leaving import LEAVING
 from murmura.protocols.run.public import PublicStatus
 
 

@@ -76,8 +76,8 @@ class Setback:
     epoch: Generation
     """The generation that ended; 0 if it is unknown."""
     holder: PeerID | None
-    resumed: Version
-    """The version from which the expert continued."""
+    resumed: Version | None
+    """The version from which the expert continued; None if its host has only left so far."""
     reached: Version | None
     """The last version that any member saw before."""
     is_reset: bool = False
@@ -87,6 +87,8 @@ class Setback:
 
     @property
     def steps_lost(self) -> int | None:
+        if self.resumed is None:
+            return 0
         return None if self.reached is None else max(0, self.reached - self.resumed)
 
     @property
@@ -116,6 +118,8 @@ class Deposit:
     """Leaving node -> member: write this state to your disk, unless you have a further one."""
 
     offer: SnapshotOffer
+    is_last: bool = False
+    """The sender hosts the expert, and no longer trains it."""
 
 
 @dataclass(frozen=True, slots=True)

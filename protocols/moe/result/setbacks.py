@@ -52,11 +52,11 @@ class Setbacks:
             key = new.uid, new.epoch
             old = self._entries.get(key, new)
             # A host that returns with its further state undoes the loss.
-            is_undone = sender == old.holder and new.resumed > old.resumed
+            is_undone = sender == old.holder and (new.resumed or 0) > (old.resumed or 0)
             is_worse = new.is_reset and not old.is_reset and old.is_loss
             reached = (old.reached, new.reached, self._seen.reached(*key))
             merged = replace(
-                new if is_undone or is_worse else old,
+                new if old.resumed is None or is_undone or is_worse else old,
                 reached=max((version for version in reached if version is not None), default=None),
             )
             self.changes += merged != self._entries.get(key)

@@ -11,10 +11,10 @@ from typing import Final, Literal
 
 import trio
 
+from murmura.moe.final_parts import FinalParts, Parameters
 from murmura.moe.gathering import LiveExperts, mean_trunk
-from murmura.moe.result.members import LOOK_S, Members
-from murmura.moe.result.parts import FinalParts, Parameters
-from murmura.moe.result.store import ResultStore, hash_of
+from murmura.moe.members import LOOK_S, Members
+from murmura.moe.result_store import ResultStore, hash_of
 from murmura.moe.training import TrunkTraining
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID

@@ -12,9 +12,9 @@ from typing import Final
 
 import trio
 
+from murmura.moe.ending import Ending
 from murmura.moe.gathering import LiveExperts
-from murmura.moe.result.ending import Ending
-from murmura.moe.result.members import LOOK_S, Members
+from murmura.moe.members import LOOK_S, Members
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.assignment import preference
@@ -84,7 +84,7 @@ class Leaving:
         """Move the experts to members with room, and keep the rest from changing."""
         self._snapshots.keeps_released = True
         self._placing.drain()
-        await wait_while_advancing(lambda: 0 if left.is_set() else len(self._placing.core.own))
+        await wait_while_advancing(lambda: 0 if left.is_set() else 1 + len(self._placing.core.own))
         for expert in self._server.hosted:
             expert.frozen = True
         self._server.is_final = True  # for calls that are already queued
@@ -109,7 +109,10 @@ class Leaving:
                     self.pending.discard(uid)
                     return
                 deadline_s = _DEPOSIT_S + held.snapshot.data.nbytes / _BYTES_PER_S_MIN
-                reply = await self._members.ask(peer, Deposit(held.offer), Deposited, deadline_s)
+                is_last = self._server.is_final and uid in self._placing.core.own
+                reply = await self._members.ask(
+                    peer, Deposit(held.offer, is_last), Deposited, deadline_s
+                )
                 if reply is not None and reply.is_stored:
                     self.holders[uid] = peer
                     self.pending.discard(uid)

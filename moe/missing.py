@@ -9,9 +9,9 @@ from functools import partial
 import msgpack
 import trio
 
+from murmura.moe.members import LOOK_S, Members
 from murmura.moe.placing import ExpertPlacing
-from murmura.moe.result.members import LOOK_S, Members
-from murmura.moe.result.store import ResultStore
+from murmura.moe.result_store import ResultStore
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.messages import Seen, SnapshotOffer
 from murmura.protocols.moe.result.messages import Notes, NotesWanted, Setback
@@ -112,6 +112,13 @@ class MissingExperts:
     def give_up(self, uids: list[ExpertUID]) -> None:
         self._given_up.update(uids)
         self._placing.give_up(uids)
+
+    def host_left(self, last: SnapshotOffer) -> None:
+        """Note how far a host came, which tells later whether its successor lacks any step."""
+        end = Setback(
+            uid=last.uid, epoch=last.epoch, holder=last.host, resumed=None, reached=last.version
+        )
+        self._merge(last.host, [end])
 
     def continued(
         self, uid: ExpertUID, source: SnapshotOffer | None, version: int, *, is_at_end: bool

@@ -16,7 +16,7 @@ from torch import Tensor
 
 from murmura.moe.capacity import expert_bytes_max
 from murmura.moe.forecast import expert_parameters, trunk_parameters
-from murmura.moe.result.store import ResultStore, hash_of, serialized
+from murmura.moe.result_store import ResultStore, hash_of, serialized
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.result.messages import FINAL_SERVICE
 from murmura.protocols.moe.settings import MoeSpec, sizes_of

@@ -8,12 +8,12 @@ from typing import Final
 
 import trio
 
+from murmura.moe.ending import Ending
 from murmura.moe.gathering import LiveExperts
-from murmura.moe.result.ending import Ending
-from murmura.moe.result.leaving import Leaving
-from murmura.moe.result.members import LOOK_S, Members
-from murmura.moe.result.missing import MissingExperts
-from murmura.moe.result.store import ResultStore
+from murmura.moe.leaving import Leaving
+from murmura.moe.members import LOOK_S, Members
+from murmura.moe.missing import MissingExperts
+from murmura.moe.result_store import ResultStore
 from murmura.moe.training import TrunkTraining
 from murmura.protocols.answers import Answers
 from murmura.protocols.errors import RemoteProtocolError
@@ -273,7 +273,10 @@ class Outcome:
                 if self.ending.model is None:
                     raise Refusal("not-here", "this node has no final model")
                 return self.ending.model
-            case Deposit(offer):
-                return Deposited(await self.leaving.accept(peer, offer))
+            case Deposit(offer, is_last):
+                is_stored = await self.leaving.accept(peer, offer)
+                if is_stored and is_last and offer.host == peer:
+                    self.missing.host_left(offer)
+                return Deposited(is_stored)
             case _:
                 raise RemoteProtocolError(f"{type(request).__name__} is not a request")

@@ -47,6 +47,8 @@ from murmura.swarm.tensors.wire import bytes_of, spec_of
 log = logging.getLogger(__name__)
 
 FINAL_PART: Final = "final-model"
+_EPOCH: Final = 1
+"""Keeps the record apart from the files of a full checkpoint of that step, whose epoch is 0."""
 _ROOM_FACTOR: Final = 3
 """A copy of the model must leave room for an export, and for the last checkpoints."""
 
@@ -79,7 +81,7 @@ class ResultStore:
         self._run = run
         self._run_folder = folder
         self._folder = folder / FOLDER / FINAL_PART / "parts"
-        self._record = self._folder.with_name(stem_of(0, run.training.steps) + MANIFEST_SUFFIX)
+        self._record = self._folder.with_name(stem_of(_EPOCH, run.training.steps) + MANIFEST_SUFFIX)
         self._setbacks = folder / FOLDER / "setbacks.msgpack"
 
     def read_model(self) -> FinalModel | None:
@@ -96,7 +98,7 @@ class ResultStore:
             self._record.unlink(missing_ok=True)
             return
         run = self._run
-        facts = PartFacts(note=msgpack.packb(encode(_Parts(revision_of(run), model))))
+        facts = PartFacts(epoch=_EPOCH, note=msgpack.packb(encode(_Parts(revision_of(run), model))))
         folder = self._run_folder / FOLDER
         write_checkpoint(
             folder, run.run_id, FINAL_PART, run.training.steps, {}, facts, now_unix_s=unix_s

@@ -1,1 +1,0 @@
-"""The I/O shells of `protocols.moe.result`."""

@@ -1,0 +1,214 @@
+"""Ordinary events never damage the experts of a moe run unasked."""
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+import trio
+from safetensors.torch import load_file
+
+from benchmarks.week.kinds import KINDS, Run
+from benchmarks.week.world.world import play
+from murmura.moe.result_store import ResultStore, hash_of
+
+pytestmark = pytest.mark.slow
+
+SHORT = {"training.steps": 10, "training.evaluate_every": 10}
+MIXTURE = KINDS["moe"].with_keys(SHORT)
+FULL = KINDS["moe, full machines"]
+BYTES = KINDS["moe, byte model"]
+NO_BACKUPS = {"moe.keepers": 0}
+
+
+def hash_at(path):
+    path = Path(path)
+    return hash_of(load_file(path / "model.safetensors" if path.is_dir() else path))
+
+
+async def exported(node, options=""):
+    path = node.files / f"export-{trio.current_time():.0f}"
+    await node.output(f"export {path} {options}")
+    return hash_at(path)
+
+
+def section(node):
+    return node.status().get("services", {}).get("moe", {})
+
+
+def warnings(node):
+    return " ".join(node.progress.warnings)
+
+
+async def start(world, kind, step=4):
+    run = Run(world, kind)
+    nodes = await run.start(a="", b="", c="")
+    await world.until(lambda: all(node.step >= step for node in nodes))
+    return run, nodes
+
+
+async def finish(world, *nodes):
+    await world.until(lambda: all(node.progress.finished for node in nodes), 600)
+    assert not world.errors
+
+
+@pytest.mark.guard
+def test_a_member_that_repeats_its_job_alone_keeps_the_final_model():
+    async def scenario(world):
+        jobs = {name: f"--export {name}-model --exit-when-done" for name in "abc"}
+        nodes = await Run(world, MIXTURE).start(**jobs)
+        await world.until(lambda: all(node.exit_code == 0 for node in nodes))
+        (final,) = {hash_at(f"{node}-model") for node in nodes}
+        shutil.rmtree("b-model")
+        for node in nodes[:2]:
+            node.start()
+            await world.until(lambda node=node: node.exit_code == 0, 200)
+            assert hash_at(f"{node}-model") == final
+        assert await exported(nodes[2]) == final
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [pytest.param(MIXTURE, marks=pytest.mark.guard), BYTES.with_keys(SHORT | {"moe.recipe": None})],
+    ids=["mixture", "bytes without a recipe"],
+)
+def test_an_outage_after_the_end_changes_no_export(kind):
+    async def scenario(world):
+        _, nodes = await start(world, kind)
+        await finish(world, *nodes)
+        final = await exported(nodes[0])
+        world.internet.partition("c")
+        await trio.sleep(200)
+        assert (section(nodes[2])["experts_adopted"], section(nodes[2])["experts_lost"]) == (0, 0)
+        world.internet.partition()
+        await trio.sleep(40)
+        assert {await exported(node) for node in nodes} == {final}
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("at_once", [pytest.param(False, marks=pytest.mark.guard), True])
+def test_two_members_leave_full_machines_and_nothing_is_lost(at_once):
+    async def leave(node):
+        await node.output("leave")
+        await node.stop()
+        shutil.rmtree(node.state_dir)
+
+    async def scenario(world):
+        run, (a, b, c) = await start(world, FULL.with_keys(SHORT))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(leave, b)
+            await world.until(lambda: at_once or not b.is_running)
+            await leave(c)
+        await a.kill()
+        a.start()
+        nodes = [a, world.node("d"), world.node("e")]
+        for node in nodes[1:]:
+            await run.join(node, a)
+        await finish(world, *nodes)
+        assert [(section(node)["experts_lost"], warnings(node)) for node in nodes] == [(0, "")] * 3
+
+    play(scenario)
+
+
+def test_a_node_stays_if_no_member_can_store_its_experts():
+    async def scenario(world):
+        _, (a, b, c) = await start(world, FULL)
+        world.disks.full.update((a.state_dir, b.state_dir))
+        refused = await c.murmura("leave")
+        assert refused.code == 1
+        assert "only this node has the last state of" in refused.stderr
+        world.disks.full.clear()
+        await finish(world, a, b, c)
+
+    play(scenario)
+
+
+@pytest.mark.guard
+def test_an_owner_that_only_hosts_stores_the_model_and_starts_the_next_run():
+    async def scenario(world):
+        owner, member, _ = await Run(world, MIXTURE).start(a="--no-train", b="", c="")
+        later = Run(world, KINDS["gossip"], "later")
+        await later.write(owner)
+        await owner.output(f"team add {later.file}")
+        await world.until(lambda: owner.status().get("run", {}).get("name") == "later", 400)
+        (stored,) = owner.state_dir.glob("runs/*/final")
+        assert hash_at(stored) == await exported(member)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("kind", [FULL, BYTES], ids=["mixture", "bytes"])
+def test_only_a_command_gives_an_expert_up_and_every_member_remembers(kind):
+    async def scenario(world):
+        run, (a, b, c) = await start(world, kind.with_keys(NO_BACKUPS))
+        assert "not waiting" in (await a.murmura("resume --force")).stderr
+        await c.kill()
+        await run.join(d := world.node("d"), a)
+        await trio.sleep(300)
+        assert (a.step == a.progress.steps) == (kind is BYTES)
+        assert not a.progress.finished
+        assert "last held by c" in a.progress.waiting_for
+        assert section(d)["experts_created"] == 0
+        assert "gave up 2 experts" in await a.output("resume --force")
+        await finish(world, a, b, d)
+        assert all("restarted from the initial weights" in warnings(node) for node in (a, b, d))
+        for node in (b, a, d):
+            await node.kill()
+        assert "initial weights" in (await b.murmura("export stopped")).stderr
+        b.start()
+        await finish(world, b)
+        assert "initial weights" in (await b.murmura("export running")).stderr
+
+    play(scenario)
+
+
+def test_an_older_backup_is_reported_with_the_steps_lost():
+    async def scenario(world):
+        _, (a, b, c) = await start(world, KINDS["moe"].with_keys({"moe.snapshot_every_s": 40}), 14)
+        await c.kill()
+        await finish(world, a, b)
+        assert warnings(a) == warnings(b)
+        assert "continued from an older backup, and lost up to" in warnings(a)
+        await b.stop()
+        c.start()
+        await finish(world, c)
+        assert await exported(c) == await exported(a)
+
+    play(scenario)
+
+
+def test_without_room_for_a_copy_an_export_is_exact_or_fails(monkeypatch):
+    monkeypatch.setattr(ResultStore, "has_room", lambda *_: False)
+
+    async def scenario(world):
+        _, (a, b, c) = await start(world, FULL.with_keys(SHORT | NO_BACKUPS))
+        await finish(world, a, b, c)
+        (final,) = {await exported(node) for node in (a, b, c)}
+        await c.kill()
+        await trio.sleep(200)
+        refused = await a.murmura("export partial")
+        assert refused.code == 1
+        assert not await trio.Path("partial").exists()
+        await a.kill()
+        await b.kill()
+        assert await exported(a, "--also b --also c") == final
+
+    play(scenario)
+
+
+def test_an_amendment_lets_the_experts_train_again():
+    async def scenario(world):
+        _, nodes = await start(world, MIXTURE)
+        await finish(world, *nodes)
+        before = json.loads(await nodes[0].output("export before --json"))
+        await nodes[0].output("amend --steps 20")
+        await world.until(lambda: all(node.step == 20 for node in nodes))
+        await finish(world, *nodes)
+        after = json.loads(await nodes[0].output("export after --json"))
+        assert after["expert_steps_min"] > before["expert_steps_max"]
+        assert (await exported(nodes[1]), warnings(nodes[1])) == (hash_at("after"), "")
+
+    play(scenario)
