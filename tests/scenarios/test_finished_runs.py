@@ -14,11 +14,15 @@ from murmura.swarm.state.final import FINAL
 
 pytestmark = pytest.mark.slow
 
+WITHOUT_COPIES = "pipeline, all weights"
 PIPELINE = "pipeline, replicas"
 
 
 def short_run(world, kind):
-    return Run(world, KINDS[kind].with_keys({"training.steps": 4 if "pipeline" in kind else 16}))
+    keys = {"training.steps": 4 if "pipeline" in kind else 16}
+    if kind == WITHOUT_COPIES:
+        keys["pipeline.copies"] = '"never"'
+    return Run(world, KINDS[kind].with_keys(keys))
 
 
 def job(path):
@@ -66,7 +70,7 @@ def test_a_job_that_is_repeated_alone_writes_the_same_model_and_exits(kind, has_
 
 def test_the_host_of_one_stage_completes_its_job_alone_only_while_its_export_is_intact():
     async def scenario(world):
-        owner, path = await finish_jobs(world, "pipeline, all weights")
+        owner, path = await finish_jobs(world, WITHOUT_COPIES)
         final = weights(path)
         owner.start()
         await world.until(lambda: owner.exit_code == 0, 60)

@@ -24,7 +24,8 @@ class Departure:
         """The copies that the run needs, and that would leave with this member."""
         self.weights_to_fetch: list[int] = []
         """The stages whose base weights this member should take over."""
-        self._pending = 0
+        self._fewest = 0
+        """The fewest transfers that have been pending. Training keeps adding best models."""
         self._idle_s = 0.0
         self._idle_since_s: float | None = None
 
@@ -39,11 +40,11 @@ class Departure:
         self.weights = [stage for stage in leaving if stage in held]
         self.copies = sorted(set(_last_copies(holdings))) if own.for_good else []
         pending = len(leaving) + len(self.copies)
-        if pending < self._pending:
+        if pending < self._fewest or not self._fewest:
+            self._fewest = pending
             self._idle_s = 0.0
         elif self._idle_since_s is not None:
             self._idle_s += now_s - self._idle_since_s
-        self._pending = pending
         is_busy = any(found.busy for found in holdings.inventories.values() if not found.leaving)
         self._idle_since_s = now_s if pending and not is_busy else None
         rank = sum(peer < holdings.me for peer in holdings.staying)
