@@ -27,6 +27,7 @@ from murmura.swarm.export.huggingface.precision import stored_dtype
 from murmura.swarm.files.hub_model import HubModel
 from murmura.swarm.files.weights import weights_digest
 from murmura.swarm.huggingface.causal_lm import outline
+from murmura.swarm.huggingface.causality import check_causal
 from murmura.swarm.huggingface.cutting import check_cut
 from murmura.swarm.huggingface.gguf import unpack_gguf
 from murmura.swarm.huggingface.hub import find_fetched, is_hub_name
@@ -63,6 +64,8 @@ class ModelFolder:
         if origin is None and is_partial(path):
             raise DataError(f"{path} has only some stages' weights: name a complete model")
         self.spec, self.has_weights = self._describe(choices)
+        if not choices.size:
+            check_causal(path)
         config = self._config
         if choices.stages:
             if not self.spec.has_balance:

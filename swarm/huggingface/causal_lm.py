@@ -25,7 +25,7 @@ from murmura.swarm.huggingface.weights import Place, Tensors, Weights, fill
 from murmura.swarm.model_files.composite import TYPES, composite_name
 from murmura.swarm.model_files.config import config_error, open_composite, open_config
 from murmura.swarm.model_files.extra import quietly
-from murmura.swarm.model_files.folder import weight_files
+from murmura.swarm.model_files.folder import is_partial, weight_files
 from murmura.swarm.model_files.limits import check_buffers, limited_modules
 from murmura.swarm.model_files.offline import offline
 from murmura.swarm.models.contract import StageModule
@@ -156,12 +156,12 @@ def build_whole(
     """Build a directory's model on the CPU, from the seed if it has no weights. Raises DataError.
 
     Args:
-      tied: Whether to tie the embedding and the head. None follows the model's config.
+      tied: Whether to tie the embedding and the head. None follows the model's files.
       files: The run's `model.files`.
       frozen_bits: Freeze the weights and keep at most this many bits of each.
       place: See `fill`.
     """
-    config = open_config(folder, tied=tied)
+    config = stored_config(folder, tied=tied, files=files)
     if not weight_files(folder, files):
         module = CausalLm(bare(config))
         redraw(module, CausalLm(bare(config, 1)), config, seed)
@@ -169,6 +169,18 @@ def build_whole(
     network = skeleton(config)
     fill(network, open_weights(folder, files, network), frozen_bits, place)
     return CausalLm(network).train()
+
+
+@offline()
+def stored_config(folder: Path, *, tied: bool | None, files: int) -> PreTrainedConfig:
+    """Like `open_config`. As in `transformers`, a stored head that differs is not tied by default."""
+    config = open_config(folder, tied=tied)
+    if tied is None and config.tie_word_embeddings and not is_partial(folder):
+        paths = weight_files(folder, files)
+        whole = open_composite(folder) or config
+        if paths and Weights(paths, outline(whole), tied=True).has_own_head():
+            return open_config(folder, tied=False)
+    return config
 
 
 @offline()

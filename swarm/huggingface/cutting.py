@@ -19,6 +19,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.causal_lm import CausalLm, bare, build_whole, open_weights, skeleton
 from murmura.swarm.huggingface.decoding import DecoderCache
 from murmura.swarm.huggingface.drawn import initialize, redraw
+from murmura.swarm.huggingface.tiny import TINY_VOCABULARY, tiny_config
 from murmura.swarm.huggingface.weights import fill
 from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.folder import has_weights
@@ -28,8 +29,6 @@ from murmura.swarm.models.cut import Cut, cut_of
 if TYPE_CHECKING:
     from transformers import PreTrainedConfig
 
-_TINY_HEAD: Final = 8
-_TINY_VOCABULARY: Final = 64
 _TINY_TOKENS: Final = 12
 _STAGES: Final = 3
 _WHOLE_MODES: Final = "(collective and gossip train it whole)"
@@ -149,24 +148,7 @@ def check_cached(folder: Path) -> None:
 
 
 def _tiny(config: PreTrainedConfig) -> PreTrainedConfig:
-    """Return a config with narrow layers, and every other value as it is."""
-    heads = getattr(config, "num_attention_heads", _STAGES)
-    sizes = {
-        "vocab_size": _TINY_VOCABULARY,
-        "hidden_size": heads * _TINY_HEAD,
-        "intermediate_size": 2 * heads * _TINY_HEAD,
-        "moe_intermediate_size": _TINY_HEAD,
-        "shared_expert_intermediate_size": _TINY_HEAD,
-        "head_dim": _TINY_HEAD,
-        **dict.fromkeys(("pad_token_id", "bos_token_id", "eos_token_id"), None),
-    }
-    data = config.to_dict()
-    if "mamba_d_head" in data and not data.get("mamba_d_ssm"):  # its heads must fill the new width
-        sizes["mamba_d_head"] = config.mamba_expand * heads * _TINY_HEAD // config.mamba_n_heads
-    named = {config.attribute_map.get(key, key): value for key, value in sizes.items()}
-    known = {key: value for key, value in named.items() if key in data}
-    layers = max(_STAGES, config.num_hidden_layers)
-    return type(config).from_dict(data | known | {"num_hidden_layers": layers})
+    return tiny_config(config, layers=max(_STAGES, config.num_hidden_layers))
 
 
 def _trial(config: PreTrainedConfig) -> tuple[CausalLm, list[CausalLm], Tensor]:
@@ -176,7 +158,7 @@ def _trial(config: PreTrainedConfig) -> tuple[CausalLm, list[CausalLm], Tensor]:
     cuts = [cut_of(layers=count, stages=_STAGES, stage=stage) for stage in range(_STAGES)]
     stages = [cut_network(copy.deepcopy(whole.network), cut).train() for cut in cuts]
     generator = torch.Generator().manual_seed(0)
-    tokens = torch.randint(3, _TINY_VOCABULARY, (2, _TINY_TOKENS + 1), generator=generator)
+    tokens = torch.randint(3, TINY_VOCABULARY, (2, _TINY_TOKENS + 1), generator=generator)
     return whole, stages, tokens
 
 

@@ -12,10 +12,9 @@ from torch import Tensor
 from murmura.swarm.hosting.device import find_device, free_bytes
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.huggingface.attention import bound_attention
-from murmura.swarm.huggingface.causal_lm import CausalLm, build_whole, outline
+from murmura.swarm.huggingface.causal_lm import CausalLm, build_whole, outline, stored_config
 from murmura.swarm.huggingface.frozen import widened
 from murmura.swarm.huggingface.weights import bits_of
-from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.folder import weight_files
 from murmura.swarm.models.footprint import FROZEN_BITS
 from murmura.swarm.system.readings import total_memory_bytes
@@ -51,7 +50,7 @@ def load_whole(
     Weights keep their stored type, or at most `bits` bits. Those of a small model are then widened
     to float32, which gives the same results sooner.
     """
-    network = outline(open_config(folder, tied=tied))
+    network = outline(stored_config(folder, tied=tied, files=files))
     wide_bytes = _weight_bytes(network, 32)
     stored_bytes = sum(file.stat().st_size for file in weight_files(folder, files))
     stored_bits = 16 if 0 < stored_bytes < 0.9 * wide_bytes else 32

@@ -14,7 +14,7 @@ from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import add_adapters, linear_layers
 from murmura.swarm.huggingface.attention import bound_attention
-from murmura.swarm.huggingface.causal_lm import CausalLm, outline
+from murmura.swarm.huggingface.causal_lm import CausalLm, outline, stored_config
 from murmura.swarm.huggingface.cutting import cut_network
 from murmura.swarm.huggingface.hub import name_of
 from murmura.swarm.huggingface.mixture import mixture_of
@@ -36,7 +36,7 @@ def describe(
     """Return the spec of a model directory, and whether it has weights. Raises DataError.
 
     Args:
-      tied: False for a pipeline, whose first and last stage each have a matrix. None follows the config.
+      tied: False for a pipeline, whose first and last stage each have a matrix. None follows the files.
       rank: LoRA rank. 0 trains the whole model.
       files: The run's `model.files`.
     """
@@ -47,7 +47,7 @@ def describe(
             " it with transformers, write it with save_pretrained, and pass that directory. To train"
             " it from scratch, pass a directory with only its config and tokenizer"
         )
-    config = open_config(folder, tied=tied)
+    config = stored_config(folder, tied=tied, files=files)
     counts = counts_of(config)
     seen = getattr(config, "max_position_embeddings", None) or _CONTEXT
     spec = HuggingFaceSpec(

@@ -57,10 +57,16 @@ class Weights:
                 name = key
                 pattern = None
             self._sources.setdefault(name, []).append((key, pattern))
+        ends = [f"{name}.weight" for name, m in network.named_modules() if m in _ends(network)]
+        self._stored_ends = [name for name in ends if name in self._sources]
         if tied:
-            ends = [f"{name}.weight" for name, m in network.named_modules() if m in _ends(network)]
             for found in self._sources.keys() & ends:
                 self._sources = dict.fromkeys(ends, self._sources[found]) | self._sources
+
+    def has_own_head(self) -> bool:
+        """Tell whether the files have both an embedding and a head, with different values."""
+        ends = self._stored_ends
+        return len(ends) == 2 and not torch.equal(self[ends[0]], self[ends[1]])
 
     def covers(self, names: Iterable[str]) -> bool:
         """Tell whether each of these tensors can be read by itself."""
