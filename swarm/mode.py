@@ -204,6 +204,8 @@ class RunContext:
     """Whether the run's owner has banned a peer."""
     files: GivenFiles = field(default_factory=GivenFiles)
     """The files that this node serves to members by hash."""
+    may_reuse: Callable[[Path], bool] = lambda folder: True
+    """Whether this run's members may get files from another run's directory. Blocks."""
     gpu_full: Callable[[], None] = lambda: None
     """Reports that the mode has stopped for lack of GPU memory. The node restarts once there is more."""
 

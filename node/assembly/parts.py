@@ -38,6 +38,7 @@ from murmura.node.security.allowlist import Allowlist
 from murmura.node.security.banning import Banning
 from murmura.node.security.peer_filter import FilteredDirectory, FilteredHost
 from murmura.node.services import Service, ServiceGroup
+from murmura.node.team.audience import may_reuse
 from murmura.node.team.spreading.service import TeamService
 from murmura.protocols.ids import PeerID
 from murmura.protocols.notices import ADDRESS
@@ -151,6 +152,7 @@ def _participation(
             room=checkpoints.room,
             name_of=names.name_of,
             data_place=startup.data_place,
+            may_reuse=partial(may_reuse, machine.config, machine.paths, membership.run_id),
         ),
         checkpoints=checkpoints,
         new_epoch=startup.new_epoch,

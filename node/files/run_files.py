@@ -257,7 +257,12 @@ class RunFiles:
     async def _fetch_model(self, fetcher: FileFetcher, model: ModelDirectory) -> None:
         published = self._hub is not None
         sparse = published or (self._is_split and bool(self._weights_sha256))
-        link = partial(model_store.link_stored, sparse=sparse, published=published)
+        link = partial(
+            model_store.link_stored,
+            sparse=sparse,
+            published=published,
+            may_reuse=self._transfers.may_reuse,
+        )
         if await trio.to_thread.run_sync(link, self._folder, model.sha256):
             return
         files = await self._fetch_list(fetcher, model)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from murmura.node.host.config import NodeConfig
 from murmura.node.run.membership import Membership
@@ -28,6 +29,8 @@ class Transfers:
     name_of: Callable[[PeerID], str]
     data_place: str
     """Where the operator keeps the run's data. After an amendment, `config` names a stored copy."""
+    may_reuse: Callable[[Path], bool] = lambda folder: False
+    """Whether this run may use the files in another run's directory. Blocks."""
     given: GivenFiles = field(default_factory=GivenFiles)
     """The run's model and text files that this node serves to members."""
     serves_corpus: bool = False

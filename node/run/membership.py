@@ -230,6 +230,8 @@ def resolve(
     if spec is not None:
         spec = with_model_folder(spec, config.model, folder)
     named = config.bootstrap if config.run and not config.new_swarm else ()
+    if invite is not None and spec is not None and not (config.run or run):
+        _check_audience(folder, invite)
     run_key = _key(folder, invite, private=config.private)
     return Membership(
         run_id=run_id,
@@ -255,6 +257,16 @@ def read_invite(config: NodeConfig) -> Invite | None:
         raise ConfigError(
             f"invalid invite: {error}", "ask for a fresh one: `murmura invite` prints it"
         ) from error
+
+
+def _check_audience(folder: Path, invite: Invite) -> None:
+    """Anybody who knows a run's ID can write an invite, and would receive its data and model."""
+    path = folder / "key"
+    if path.exists() and path.read_bytes() != invite.run_key:
+        raise ConfigError(
+            "this node has stored that private run, but the invite does not have its key",
+            f"to give the run's data and model to the members of this invite, delete {path}",
+        )
 
 
 def _key(folder: Path, invite: Invite | None, *, private: bool) -> bytes | None:

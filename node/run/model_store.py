@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import shutil
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -26,20 +27,30 @@ _PUBLISHED: Final = ".hub"
 """A partial model from the Hub is verified differently, so it is stored separately."""
 
 
-def link_stored(folder: Path, sha256: str, *, sparse: bool, published: bool = False) -> bool:
+def link_stored(
+    folder: Path,
+    sha256: str,
+    *,
+    sparse: bool,
+    published: bool = False,
+    may_reuse: Callable[[Path], bool] = lambda other: True,
+) -> bool:
     """Give a run the model that another run has downloaded. Returns whether there is one.
 
     Args:
       sparse: the run is a pipeline that can complete a partial model.
       published: it does so by the hashes that the Hub publishes.
+      may_reuse: takes another run's directory; see `node.team.audience`.
     """
     for other in folder.parent.iterdir():  # earlier versions kept a copy in each run
         model = other / MODEL
         if model.is_dir() and not model.is_symlink() and (other / FILE_LIST).exists():
             store(other, model)
-    for path in sorted(_models(folder).glob("*")):
-        is_usable = sparse and path.suffix == (_PUBLISHED if published else _SPARSE)
-        if path.stem == sha256 and (is_usable or not (path / PARTIAL_LIST).exists()):
+    for path in sorted(_models(folder).glob(f"{sha256}*")):
+        is_usable = sparse and path.suffix.startswith(_PUBLISHED if published else _SPARSE)
+        if (is_usable or not (path / PARTIAL_LIST).exists()) and any(
+            map(may_reuse, _users(folder, path))
+        ):
             _link(folder, path)
             return True
     return False
@@ -50,6 +61,11 @@ def store(folder: Path, download: Path, *, published: bool = False) -> None:
     name = hashlib.sha256((folder / FILE_LIST).read_bytes()).hexdigest()
     suffix = _PUBLISHED if published else _SPARSE
     path = _models(folder) / (name + suffix * (download / PARTIAL_LIST).exists())
+    separate = path.with_name(f"{path.name}-{folder.name}")
+    is_foreign = path.exists() and folder not in _users(folder, path)
+    if path.suffix and (is_foreign or separate.exists()):
+        # A partial download does not prove that this run's members have the stored weights.
+        path = separate
     path.parent.mkdir(mode=0o700, exist_ok=True)
     if path.exists():
         for file in download.iterdir() if published else ():  # restores deleted ones
@@ -106,6 +122,12 @@ def _unshared(folder: Path) -> list[Path]:
     if (_is_stored(model) or not model.is_symlink()) and model.resolve() not in used:
         paths.append(model.resolve())
     return [path for path in paths if path.is_dir()]
+
+
+def _users(folder: Path, model: Path) -> list[Path]:
+    """Return the directories of the runs that have downloaded or reused a stored model."""
+    runs = filter(is_downloaded, folder.parent.iterdir())
+    return [run for run in runs if (run / MODEL).readlink().name == model.name]
 
 
 def _is_stored(link: Path) -> bool:

@@ -48,6 +48,7 @@ def context_of(participation: Participation, run: RunSpec | None = None) -> RunC
         excludes=lambda peer: machine.banning.is_banned(peer) or allowlist.refuses(peer),
         is_expelled=lambda peer: peer in allowlist.access.banned,
         files=participation.transfers.given,
+        may_reuse=participation.transfers.may_reuse,
     )
 
 

@@ -585,7 +585,9 @@ class PipelineMode:
         folder = self._context.folder
         caller = resources.caller
         codec = resources.codec
-        self._initial = InitialState(start, folder, caller, codec, parts=self._spec.stages)
+        self._initial = InitialState(
+            start, folder, caller, codec, parts=self._spec.stages, may_reuse=self._context.may_reuse
+        )
         return self._initial
 
     async def _stepped(self, part: Part) -> None:

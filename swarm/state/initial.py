@@ -58,6 +58,10 @@ log = logging.getLogger(__name__)
 
 PREFIX: Final = "start/"
 """Prefix of the checkpoint's part names in the `state` service."""
+_WITHHELD: Final = (
+    "; this node withholds its own files of that run, which is restricted: to share them, add this"
+    " run's file with `murmura run --run FILE --join INVITE`"
+)
 _AGAIN_S: Final = 1.0
 _CALL_S: Final = 10.0
 _SNAPSHOTS_MAX: Final = 3
@@ -81,6 +85,7 @@ class InitialState:
     Args:
       folder: The new run's directory.
       parts: Number of parts the model is split into, which bounds the file size.
+      may_reuse: See `RunContext`.
     """
 
     def __init__(
@@ -91,6 +96,7 @@ class InitialState:
         codec: ComputeThread,
         *,
         parts: int,
+        may_reuse: Callable[[Path], bool] = lambda folder: True,
     ) -> None:
         self.problem = ""
         """Why a part of this run has no state yet."""
@@ -102,6 +108,8 @@ class InitialState:
             self._part, codec, codec, asked_max=_SNAPSHOTS_MAX, folder=folder
         )
         self._parts = parts
+        self._may_reuse = may_reuse
+        self._is_withheld = False
         self._start = start
         self._folder = folder
         self._caller = caller
@@ -150,10 +158,18 @@ class InitialState:
 
     async def _scanned(self) -> list[Checkpoint]:
         if self._here is None:
-            self._here = await trio.to_thread.run_sync(checkpoints_for, self._start, self._folder)
+            self._here = await trio.to_thread.run_sync(self._scan)
             with suppress(StartMissingError):
                 self._files = files_of(whole_here(self._start, self._here))
         return self._here
+
+    def _scan(self) -> list[Checkpoint]:
+        found = checkpoints_for(self._start, self._folder)
+        if self._may_reuse(self._folder.parent / self._start.run):
+            return found
+        fetched = [each for each in found if each.folder.is_relative_to(self._folder)]
+        self._is_withheld = fetched != found
+        return fetched
 
     async def _from_disk(
         self, specs: Mapping[str, TensorSpec], part: str | None = None
@@ -187,6 +203,7 @@ class InitialState:
         return tensors
 
     def _wait_because(self, problem: str) -> None:
+        problem += _WITHHELD * self._is_withheld
         if problem != self.problem:
             log.warning("waiting for the run's initial checkpoint: %s", problem)
         self.problem = problem

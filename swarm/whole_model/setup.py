@@ -27,7 +27,14 @@ def initial_state(
     """Return what fetches and serves the checkpoint of a run with `[start]`."""
     if (start := context.run.start) is None:
         return None
-    initial = InitialState(start, context.folder, resources.caller, resources.codec, parts=parts)
+    initial = InitialState(
+        start,
+        context.folder,
+        resources.caller,
+        resources.codec,
+        parts=parts,
+        may_reuse=context.may_reuse,
+    )
     initial.members = lambda: tuple(members())
     initial.syncing = lambda reason: context.lifecycle.needs_state(context.run.mode, reason)
     return initial

@@ -45,3 +45,21 @@ def test_a_users_own_model_is_neither_shared_nor_deleted(tmp_path):
     assert not model_store.link_stored(second, SHA256, sparse=False)
     model_store.release(first)
     assert (first / "model/weights").exists()
+
+
+def test_a_model_reaches_only_the_runs_that_may_reuse_it(tmp_path):
+    first, second = run_with(tmp_path, "a", "model"), run_with(tmp_path, "b")
+    assert not model_store.link_stored(second, SHA256, sparse=False, may_reuse=second.__eq__)
+    assert model_store.link_stored(second, SHA256, sparse=False, may_reuse=first.__eq__)
+
+
+@pytest.mark.parametrize("published", [False, True])
+def test_supplying_a_config_does_not_unlock_the_weights_of_another_run(tmp_path, published):
+    first, second = (run_with(tmp_path, name, "model.partial") for name in "ab")
+    (second / "model.partial/weights").unlink()
+    for folder in (first, second):
+        (folder / "model.partial" / PARTIAL_LIST).touch()
+        model_store.store(folder, folder / "model.partial", published=published)
+    assert (first / "model/weights").exists()
+    assert not (second / "model/weights").exists()
+    assert (second / "model").resolve().stem == SHA256
