@@ -2,6 +2,8 @@
 
 import json
 import shutil
+from dataclasses import replace
+from unittest import mock
 
 import pytest
 import trio
@@ -9,8 +11,11 @@ from safetensors.torch import load_file
 
 from benchmarks.week.kinds import KINDS, Run
 from benchmarks.week.world.world import play
+from murmura.node.stored.runs import stored_runs
+from murmura.swarm.calls import Refusal
 from murmura.swarm.export.identity import model_hash
-from murmura.swarm.state.final import FINAL
+from murmura.swarm.pipeline.copies.transfer import Uploads
+from murmura.swarm.state.final import FINAL, write_final
 
 pytestmark = pytest.mark.slow
 
@@ -142,5 +147,37 @@ def test_a_member_that_finished_alone_records_the_teams_model_once_they_meet(mod
             )
             == 1
         )
+
+    play(scenario)
+
+
+def test_a_job_waits_for_a_host_that_vanished_with_its_stage_of_the_last_step():
+    async def scenario(world):
+        path = world.node("a").files / "model"
+        owner, member = await short_run(world, PIPELINE).start(a=job(path), b="")
+        await world.until(lambda: owner.step == 3)
+        with mock.patch.object(Uploads, "piece", side_effect=Refusal("busy", "a slow link")):
+            await world.until(lambda: owner.step == 4)
+            await trio.sleep(3)
+            await member.kill()
+        await trio.sleep(120)
+        assert owner.is_running
+        assert not path.exists()
+        member.start()
+        await world.until(lambda: owner.exit_code == 0)
+
+    play(scenario)
+
+
+def test_a_stopped_node_exports_another_model_than_the_recorded_one_only_by_force():
+    async def scenario(world):
+        owner, _ = await finish_jobs(world, "collective")
+        (stored,) = stored_runs(owner.state_dir)
+        write_final(stored.folder, stored.spec, replace(stored.final, sha256="0" * 64))
+        path = owner.files / "again"
+        refusal = await owner.murmura(f"export {path}")
+        assert "not the model with which the run finished" in refusal.stderr
+        assert not path.exists()
+        await owner.output(f"export {path} --force")
 
     play(scenario)

@@ -16,6 +16,7 @@ from murmura.protocols.core import Received
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.copies.core import Copies
+from murmura.protocols.pipeline.copies.departure import STALLED_S, TURN_S
 from murmura.protocols.pipeline.copies.events import (
     Capture,
     Captured,
@@ -176,3 +177,42 @@ def test_delayed_requests_do_not_lower_the_rate_of_copies():
 )
 def test_the_lower_known_speed_paces_copies(mbit_s, limit, rate):
     assert PipelineSpec(upload_mbit_s=mbit_s).link_bytes_per_s(limit) == rate
+
+
+DEPARTING = replace(SITUATION, weights=(0, 1, 2), departing=True)
+
+
+def test_a_leaver_passes_on_the_weights_of_stages_that_it_does_not_host():
+    core = member()
+    core.handle(Observed(0.0, DEPARTING))
+    core.handle(Received(0.0, OTHER, Inventory(weights=(2,), leaving=True)))
+    for weights, remaining in (((0, 1), [2]), ((0, 1, 2), [])):
+        core.handle(Received(1.0, LEADER, Inventory(weights=weights)))
+        assert core.departure.weights == remaining
+
+
+def test_a_leaver_passes_on_the_last_copy_of_an_absent_hosts_stage():
+    core = member(copy_of(2))
+    core.handle(Observed(0.0, replace(DEPARTING, silent=frozenset({OTHER}))))
+    assert core.departure.copies == [copy_of(2)]
+    core.handle(Received(1.0, LEADER, Inventory(copies=(copy_of(2),))))
+    assert core.departure.copies == []
+
+
+@pytest.mark.parametrize("busy", [False, True])
+def test_a_departure_stalls_only_while_no_member_downloads(busy):
+    core = member()
+    core.handle(Observed(0.0, DEPARTING))
+    for now_s in range(int(STALLED_S) + 1):
+        core.handle(Received(now_s, LEADER, Inventory(busy=busy)))
+    assert core.departure.is_stalled != busy
+
+
+def test_members_take_turns_at_the_weights_of_a_leaver():
+    first, second = sorted((LEADER, ME))
+    core = Copies(second, replace(SETTINGS, stages=3), SITUATION, (), random.Random(0))
+    leaver = Inventory(weights=(1, 2, 900), leaving=True, for_good=True)
+    for now_s, stages in ((0.0, []), (TURN_S, [1, 2])):
+        core.handle(Received(now_s, first, Inventory()))
+        core.handle(Received(now_s, OTHER, leaver))
+        assert core.weights_to_fetch == stages

@@ -563,3 +563,18 @@ def test_who_joins_waits_again_when_the_one_that_told_it_of_the_run_is_back_from
     assert core.handle(Heard(0.1, IDS[2], others)) == []
     assert core.handle(Heard(0.2, IDS[1], others)) == [Join(False)]
     assert core.phase is Phase.WAITING
+
+
+def test_a_finished_run_returns_to_an_earlier_step_only_by_force() -> None:
+    world = World()
+    last = SETTINGS.steps
+    for k in range(3):
+        claims = (offer(k, 100),) if k == 1 else (offer(k, last), offer(k, 100))
+        world.disks[IDS[k]] = Disk(newest=record(last), claims=claims, has_finished=True)
+    world.back(0, 1, 2)
+    world.pass_time(60.0)
+    assert not world.begun
+    assert IDS[3].short in world.cores[IDS[0]].waiting_because
+    world.cores[IDS[0]].force()
+    world.pass_time(30.0)
+    assert world.the_record().step == 100
