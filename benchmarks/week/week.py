@@ -26,6 +26,8 @@ log = logging.getLogger(__name__)
 
 _END_S: Final = 1200.0
 """After the last fault. The slowest machine alone needs half of this for most runs."""
+_LATE_S: Final = 30.0
+"""A member that joins after this long finds the group formed."""
 _REPAIR_S: Final = 20.0
 """How often the operators look after their nodes meanwhile."""
 
@@ -63,9 +65,10 @@ class _Week:
         plan = self._plan
         group = self._group
         await group.start()
-        await self._world.until(lambda: any(map(self._has_progressed, group.members)))
         for _ in group.run.kind.speeds[len(group.members) :]:
+            await trio.sleep(_LATE_S)
             await group.add_member()
+        await self._world.until(lambda: any(map(self._has_progressed, group.members)))
         if plan.setup == "team" and group.rng.random() < 0.3:
             await self._happen("queue")
         for pair in plan.in_training:

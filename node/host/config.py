@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 import difflib
+import functools
 import os
 import re
 import types
@@ -463,6 +464,7 @@ def parse_text(key: str, text: str, *, origin: str) -> Any:
         raise ConfigError(f"{origin}: {key} must be {wanted}, not {text[:40]!r}") from error
 
 
+@functools.cache
 def kind_of(key: str) -> type:
     """The plain type of a setting: bool, int, float, str or tuple."""
     annotation = typing.get_type_hints(NodeConfig)[key]

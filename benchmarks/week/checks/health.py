@@ -15,6 +15,7 @@ from benchmarks.week.world.node import Node
 from benchmarks.week.world.processes import CRASHED
 from murmura.node.monitoring.status import unhealthy_reasons
 from murmura.node.participation.participation import Participation
+from murmura.protocols.collective.adaptive.planning import AdaptivePlanning
 from murmura.protocols.health import GRACE_S, LOADING_S
 
 LOOK_S: Final = 5.0
@@ -43,6 +44,8 @@ class Health:
                 group.findings.fail("false_health_reports", f"{node} {untrue}")
             if node.progress.role == "standby":
                 group.findings.counts["seconds_on_standby"] += round(LOOK_S)
+            if (planning := _planning(node)) and planning.assignment.unseated:
+                group.findings.counts["seconds_of_seat_changes"] += round(LOOK_S)
         crashes = (f"{node.daemon}" for node in group.members if node.exit_code == CRASHED)
         for crash in (*crashes, *group.world.errors):
             group.findings.fail("unfinished", f"a bug: {crash[-500:]}")
@@ -85,7 +88,7 @@ class Health:
                 return False
         if not live_versions(node) or (run.mode == "routed" and group.is_full(node)):
             return False  # it may lack the data, or the room for its tokens
-        seated = (each for each in side if each.progress.role != "reserve")
+        seated = (each for each in side if not _is_in_reserve(each))
         return any(any(live_versions(each).values()) for each in seated)
 
     def _untrue(self, node: Node, participation: Participation) -> str:
@@ -114,6 +117,17 @@ class Health:
 def _work(node: Node) -> tuple[int, int]:
     progress = node.progress
     return progress.step or 0, progress.samples_trained or 0
+
+
+def _planning(node: Node) -> AdaptivePlanning | None:
+    peer = node.mode._peer if node.mode and node.mode.name == "collective" else None
+    planning = peer.core.planning if peer else None
+    return planning if isinstance(planning, AdaptivePlanning) else None
+
+
+def _is_in_reserve(node: Node) -> bool:
+    planning = _planning(node)
+    return planning is not None and planning.roster.in_reserve
 
 
 def _reasons(node: Node) -> list[str]:

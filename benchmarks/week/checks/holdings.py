@@ -45,7 +45,9 @@ def run_of(node: Node, *, newest: bool = False) -> RunSpec | None:
 
 def revision_of(run: RunSpec | None) -> tuple[str, bytes] | None:
     """Changes with each run, and with each amendment of its training."""
-    return run and (run.name, run.amendment.digest if run.amendment else b"")
+    if run is None:
+        return None
+    return (run.name, run.amendment.digest if run.amendment else b"")
 
 
 def round_steps(run: RunSpec) -> int:

@@ -63,7 +63,7 @@ async def join_while_all_are_away(scene: Scene) -> None:
             return
         for node in group.active():
             await scene.stop(node)
-    newcomers = [node for _ in range(2) if (node := await group.add_member())]
+    newcomers = [new for _ in range(2) if (new := await group.add_member())]
     await trio.sleep(60.0)
     for node in newcomers:
         is_deserted = set(group.active()) <= set(newcomers)

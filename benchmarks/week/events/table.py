@@ -36,7 +36,7 @@ class Event:
 _ROUTED: Final = ("routed",)
 EVENTS: Final = {
     "kill": Event(accidents.kill, weight=3),
-    "kill_in_exchange": Event(accidents.kill_in_exchange, weight=2, modes=("collective",)),
+    "kill_in_exchange": Event(accidents.kill_in_exchange, weight=5, modes=("collective",)),
     "kill_all": Event(accidents.kill_all),
     "sleep": Event(accidents.sleep, weight=2),
     "partition": Event(accidents.partition, weight=3),

@@ -21,7 +21,7 @@ import traceback
 from collections.abc import Awaitable, Callable, Sequence
 from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, TypeVar, cast
 
 import torch
 import trio
@@ -51,7 +51,7 @@ def simulate(main: Callable[[], Awaitable[T]], seed: int) -> T:
         os.waitpid(child, 0)
     if failure:
         raise AssertionError(failure)
-    return result
+    return cast("T", result)
 
 
 def _run_child(main: Callable[[], Awaitable[Any]], seed: int, sender: Connection) -> NoReturn:
@@ -98,7 +98,7 @@ def _install_clocks(clock: trio.testing.MockClock) -> None:
     def read() -> float:
         step_s = _READING_S if threads.is_thread() else 1e-9
         last.reading_s = max(clock.current_time(), getattr(last, "reading_s", 0.0)) + step_s
-        return last.reading_s
+        return float(last.reading_s)
 
     def virtual_touch(path: Path, **options: Any) -> None:
         touch(path, **options)

@@ -1,0 +1,116 @@
+"""Each invariant of the week catches an injected bug, and chosen weeks pass without one."""
+
+import dataclasses
+import itertools
+
+import pytest
+import trio
+
+from benchmarks.week.findings import FAILURES
+from benchmarks.week.plans import Pair, Plan
+from benchmarks.week.week import play_week
+from murmura.node.errors import NodeError
+from murmura.swarm.export import single_file
+
+GOSSIP = Plan("gossip", "guests", progress=0.5)
+
+
+def during(first, second, plan=GOSSIP, **timing):
+    return dataclasses.replace(plan, in_training=(Pair(first, second, **timing),))
+
+
+async def nothing(*_, **__):
+    return []
+
+
+async def forever(*_, **__):
+    await trio.sleep_forever()
+
+
+def refuse(*_, **__):
+    raise NodeError("injected")
+
+
+def drifting_exports(after):
+    """Return a writer whose files all differ, after some correct ones."""
+    numbers = itertools.count(-after + 1)
+    write = single_file.write_tensors
+
+    def drifting(path, tensors, about):
+        drift = max(0, next(numbers))
+        return write(path, {name: tensor + drift for name, tensor in tensors.items()}, about)
+
+    return drifting
+
+
+BUGS = {
+    "silent_losses": (
+        during("stop", "evening"),
+        {
+            "node.run.checkpoints.Checkpoints.scan": nothing,
+            "node.run.begun.Begun.without_us": lambda self: False,
+        },
+    ),
+    "unfinished": (Plan("gossip", "job"), {"node.completion.job.Job.run": forever}),
+    "models_differing": (GOSSIP, {"swarm.export.writing.write_tensors": drifting_exports(0)}),
+    "false_health_reports": (GOSSIP, {"protocols.health.Health.problem": lambda *_: "injected"}),
+    "silent_stalls": (
+        during("kill_all", "evening"),
+        {"node.run.checkpoints.Checkpoints.load": forever},
+    ),
+    "damaged_results": (
+        dataclasses.replace(GOSSIP, after_the_end=(Pair("stop", "return"),)),
+        {"swarm.export.writing.write_tensors": drifting_exports(3)},
+    ),
+    "failed_exports": (during("stop", "pause"), {"node.stored.export.export_runs": refuse}),
+    "lost_on_leave": (
+        during("leave", "leave", Plan("moe, full machines", "guests")),
+        {"node.control.handlers.replacing._hand_over": nothing},
+    ),
+}
+ROUTED = Plan("routed", "relay")
+SHARDED = Plan("collective, shards", "guests")
+COLLECTIVE = Plan("collective", "guests", progress=0.5)
+WEEKS = [
+    during("outrun", "partition", COLLECTIVE, in_recovery=True, lasts_s=80),
+    during("kill_in_exchange", "full_disk", COLLECTIVE),
+    during("return", "join_while_all_are_away", COLLECTIVE),
+    during("missing_shards", "deleted_cache", SHARDED, lasts_s=80),
+    during("missing_shards", "kill_all", Plan("gossip, shards", "guests"), gap_s=200),
+    during("full_disk", "evening"),
+    during("full_disk", "correct_data", ROUTED, lasts_s=80),
+    during("pause", "withdraw", ROUTED),
+    Plan(
+        "routed", "relay", after_the_end=(Pair("stop", "allowlist"), Pair("ban", "restore_backup"))
+    ),
+]
+
+
+def test_each_invariant_has_a_bug():
+    assert set(BUGS) == set(FAILURES)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("failure", BUGS)
+def test_an_injected_bug_is_caught(monkeypatch, failure):
+    plan, patches = BUGS[failure]
+    for name, replacement in patches.items():
+        monkeypatch.setattr(f"murmura.{name}", replacement)
+    assert failure in play_week(plan, seed=0).failures
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("plan", WEEKS)
+def test_events_that_once_lost_work_or_stalled_a_run(plan):
+    findings = play_week(plan, seed=0)
+    assert not findings.failures
+    for pair in (*plan.in_training, *plan.after_the_end):
+        assert findings.counts[pair.first]
+        assert findings.counts[pair.second]
+
+
+@pytest.mark.slow
+def test_a_faster_member_gets_a_seat_in_a_full_group():
+    findings = play_week(Plan("collective, seats", "guests"), seed=0)
+    assert not findings.failures
+    assert findings.counts["seconds_of_seat_changes"]
