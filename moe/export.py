@@ -47,12 +47,13 @@ class Export:
     models: Models
 
     async def write(
-        self, path: Path, *, checkpoint: bool, options: ExportOptions = AS_TRAINED
+        self, path: Path, *, checkpoint: bool, options: ExportOptions = AS_TRAINED, flaw: str = ""
     ) -> dict[str, Any]:
         """Write the mean of the reachable trunks with every expert, and return a summary.
 
         Args:
           checkpoint: Also write a full checkpoint to this node's disk, for `[start]`.
+          flaw: See `StoredModel`.
         Raises:
           ExportRefusedError, DataError, OSError
         """
@@ -72,7 +73,7 @@ class Export:
                 await whole.add(part_name(uid), state)
             return parameters_of(state)
 
-        model = StoredModel(step, trunk, {"trunks": trunks})
+        model = StoredModel(step, trunk, {"trunks": trunks}, flaw=flaw)
         facts = await _write(path, self.context.run, model, load, versions, options=options)
         return facts if whole is None else facts | {"start": encode(await whole.finish())}
 

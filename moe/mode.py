@@ -30,7 +30,7 @@ from murmura.moe.peer import ExpertPeer, PeerSettings
 from murmura.moe.placing import ExpertPlacing
 from murmura.moe.result_store import FINAL_PART
 from murmura.moe.server import ROWS_MAX
-from murmura.moe.stored import HeldPart, Inventory, store_inventory
+from murmura.moe.stored import UNSEALED, HeldPart, Inventory, store_inventory
 from murmura.moe.table import call_figures, expert_rows, host_rows
 from murmura.moe.task import ByteTrainer
 from murmura.moe.training import Trainer, TrunkSetup, TrunkTraining
@@ -57,6 +57,7 @@ from murmura.swarm.mode import (
     NotReadyError,
     Progress,
     RunContext,
+    StageMissingError,
 )
 from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.presence import LOOK_UP_EVERY_S, Presence
@@ -443,7 +444,7 @@ class MoeMode:
         if self._outcome is not None:
             await self._outcome.missing.publish()
         held = (HeldPart(p.name, p.facts(p.version).epoch, p.version) for p in self.parts())
-        await self._store_inventory(Inventory(tuple(held), trainers))
+        await self._store_inventory(Inventory(tuple(held), trainers, seals=True))
         with trio.move_on_after(2.0):
             await self._presence.withdraw()
 
@@ -613,11 +614,10 @@ class MoeMode:
         checkpoint = bool(options.get("checkpoint"))
         outcome = self._outcome
         if outcome is None or not await outcome.wait_for_final(_MOVE_S):
-            if outcome is not None and outcome.is_over:
-                raise ExportRefusedError(f"this node is waiting for {self.progress().waiting_for}")
+            flaw = UNSEALED if outcome is not None and outcome.is_over else ""
             export = await self._live_export()
             return await export.write(
-                path, checkpoint=checkpoint, options=ExportOptions.of(options)
+                path, checkpoint=checkpoint, options=ExportOptions.of(options), flaw=flaw
             )
         more = {}
         if checkpoint:
@@ -630,6 +630,8 @@ class MoeMode:
         peer = self._peer
         placing = self._placing
         if gossip is None or models is None or peer is None or placing is None:
+            if self._awaited:
+                raise StageMissingError(f"no member that is online hosts {self._awaited}")
             raise ExportRefusedError("this node does not train, or has not started yet")
         if not (self._trunk.local.has_data or gossip.finished):
             raise ExportRefusedError("this node is still fetching the final model")

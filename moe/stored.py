@@ -37,6 +37,7 @@ from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_seal
 
 log = logging.getLogger(__name__)
 
+UNSEALED: Final = "the members have not yet agreed on the run's result"
 INVENTORY: Final = "inventory.msgpack"
 """Among the checkpoints, so that it is deleted and put aside with them."""
 
@@ -55,6 +56,8 @@ class Inventory:
     parts: tuple[HeldPart, ...]
     trainers: Natural
     """How many trunks a live export averages, this node's included."""
+    seals: bool = False
+    """False for releases before 0.9, which finish without recording the final model."""
 
 
 def store_inventory(folder: Path, run: RunID, inventory: Inventory | None) -> None:
@@ -77,7 +80,11 @@ def stored_model(run: RunSpec, checkpoints: Sequence[Checkpoint]) -> StoredModel
     final = next(filter(None, (store.read_model() for store in stores)), None)
     model = _final(run, final, stores, checkpoints) if final else _unfinished(run, checkpoints)
     setbacks = [setback for store in stores for setback in store.read_setbacks()]
-    return replace(model, flaw=flaw_of(setbacks), warnings=warnings_of(setbacks))
+    return replace(
+        model,
+        flaw=model.flaw or flaw_of(setbacks),
+        warnings=(*model.warnings, *warnings_of(setbacks)),
+    )
 
 
 def _final(
@@ -117,10 +124,12 @@ def _unfinished(run: RunSpec, checkpoints: Sequence[Checkpoint]) -> StoredModel:
     """Return the mean of the trunks with every expert."""
     current: list[Checkpoint] = []
     trainers = 1
+    seals = True
     for folder in dict.fromkeys(c.folder.parent for c in checkpoints):
         if folder.name == FOLDER:
             inventory = _read_inventory(folder, run.run_id)
             trainers = max(trainers, inventory.trainers)
+            seals &= inventory.seals
             current += _current(inventory, [c for c in checkpoints if c.folder.parent == folder])
     trunks = [c for c in current if c.manifest.part == TRUNK]
     experts = {part: c for part, c in _newest(current).items() if part != TRUNK}
@@ -138,7 +147,10 @@ def _unfinished(run: RunSpec, checkpoints: Sequence[Checkpoint]) -> StoredModel:
 
     parameters = _assemble(run, _mean(trunks), experts)
     versions = [expert.manifest.version for expert in experts.values()]
-    return StoredModel(step, parameters, {"trunks": len(trunks), **step_facts(versions)})
+    model = StoredModel(step, parameters, {"trunks": len(trunks), **step_facts(versions)})
+    if seals and step >= run.training.steps:
+        return replace(model, flaw=UNSEALED, warnings=(f"this is not the final model: {UNSEALED}",))
+    return model
 
 
 def step_facts(versions: Sequence[int]) -> dict[str, int]:

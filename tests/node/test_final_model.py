@@ -5,6 +5,7 @@ import functools
 import gc
 import json
 import math
+import shutil
 import weakref
 
 import pytest
@@ -12,6 +13,7 @@ import torch
 from safetensors.torch import load_file
 
 import murmura
+from murmura.moe.result_store import FINAL_PART, ResultStore
 from murmura.node.cli.entry import run as cli
 from murmura.node.monitoring.status import unhealthy_reasons
 from murmura.node.run import checkpoint_files
@@ -149,7 +151,10 @@ def test_a_node_that_reports_finished_has_saved_the_final_model(tmp_path, mode):
 
 @pytest.mark.parametrize(("mode", "part"), [("pipeline", "stage/1"), ("moe", "expert/ffn")])
 @pytest.mark.sampled
-def test_parts_on_other_machines_are_named_and_can_be_supplied(tmp_path, capsys, mode, part):
+def test_parts_on_other_machines_are_named_and_can_be_supplied(
+    tmp_path, capsys, monkeypatch, mode, part
+):
+    monkeypatch.setattr(ResultStore, "has_room", lambda *_: False)
     finish(tmp_path, mode, nodes=2)
     assert export(tmp_path) == 1
     error = capsys.readouterr().err
@@ -160,8 +165,11 @@ def test_parts_on_other_machines_are_named_and_can_be_supplied(tmp_path, capsys,
     assert_equals_live(tmp_path)
 
 
-def test_the_experts_of_a_killed_node_are_not_taken_for_final(tmp_path, capsys):
+def test_the_experts_of_a_killed_node_are_final_only_by_their_record(tmp_path, capsys):
     finish(tmp_path, "moe", graceful=False)
+    assert export(tmp_path) == 0
+    assert_equals_live(tmp_path)
+    shutil.rmtree(next(tmp_path.glob(f"one/runs/*/checkpoints/{FINAL_PART}")))
     assert export(tmp_path) == 1
     assert "may be out of date" in capsys.readouterr().err
 
@@ -194,6 +202,24 @@ def test_a_diverged_run_is_unhealthy_and_not_finished(tmp_path, monkeypatch, mod
         assert any("diverged" in reason for reason in unhealthy_reasons(node))
         await service.drain(4.0)  # lets the last rollback end
         assert "diverged" in str((await service.export(tmp_path / "live", {}))["warnings"])
+
+    play(tmp_path, script)
+
+
+@pytest.mark.slow
+def test_the_only_checkpoint_of_an_expert_does_not_expire(tmp_path, monkeypatch):
+    write_run(tmp_path, "moe")
+
+    async def script(world):
+        node, service = await start(world, "one")
+        await until(service, finished)
+        await service.drain(4.0)
+        before = {c.manifest.part for c in await node.checkpoints.scan()}
+        year_later_s = checkpoint_files.unix_s() + 365 * 86_400
+        monkeypatch.setattr(checkpoint_files, "unix_s", lambda: year_later_s)
+        changed = dataclasses.replace(service._mode.parts()[0], matches=lambda note: False)
+        assert await node.checkpoints.save(changed, service._resources.compute)
+        assert {c.manifest.part for c in await node.checkpoints.scan()} == before
 
     play(tmp_path, script)
 

@@ -120,14 +120,12 @@ def test_a_job_without_its_export_stops_the_node_and_fails(tmp_path, monkeypatch
         job.require_done()
 
 
-@pytest.mark.parametrize(
-    ("host", "reason"), [(False, "a helper"), (True, "only a node that trains")]
-)
-def test_a_node_that_will_have_no_model_is_refused_before_training(tmp_path, host, reason):
+def test_a_node_that_will_have_no_model_is_refused_before_training(tmp_path):
     write_run(tmp_path, "moe")
     run = read_run_file(tmp_path / "run.toml")
-    with pytest.raises(NodeError, match=reason):
-        Job(export=tmp_path / "model").check(NodeConfig(host=host, train=False), run)
+    Job(export=tmp_path / "model").check(NodeConfig(train=False), run)
+    with pytest.raises(NodeError, match="a helper"):
+        Job(export=tmp_path / "model").check(NodeConfig(host=False, train=False), run)
 
 
 def test_a_job_neither_exports_nor_exits_while_a_run_is_queued(tmp_path, monkeypatch):

@@ -1,0 +1,111 @@
+"""A trained expert is awaited, and its furthest state wins."""
+
+import random
+
+import pytest
+
+from murmura.protocols.core import Tick
+from murmura.protocols.moe.events import (
+    Adopt,
+    Create,
+    FindSnapshots,
+    GivenUp,
+    Hosted,
+    HostRecordsSeen,
+    NodesSeen,
+    OffersFound,
+)
+from murmura.protocols.moe.messages import Seen
+from murmura.protocols.moe.placement import Placement
+from murmura.protocols.moe.safeguard import Safeguard
+from murmura.protocols.moe.view import HostRecord
+from tests.protocols.moe.test_returning import FIRST, ME, NEXT, OTHER, SECOND, STALE, UID, offer
+
+BACKUP = offer(5, host=NEXT)
+
+
+def core_of(*, others=(OTHER,), saw_host=True, stored=None, **known):
+    """Return a core of a trained run, in which the expert's host NEXT is gone."""
+    safeguard = Safeguard(is_trained=stored is None, **known)
+    core = Placement(ME, [UID], 1, 1, 1e9, random.Random(1), safeguard=safeguard)
+    core.restore(0.0, {}, {UID: stored} if stored else {})
+    core.handle(NodesSeen(0.0, dict.fromkeys(others, 0)))
+    if saw_host:
+        core.handle(HostRecordsSeen(0.0, {UID: [HostRecord(SECOND, NEXT)]}))
+    core.handle(HostRecordsSeen(1.0, {}))
+    return core
+
+
+def decision(core, *offers, since_s=10, **more):
+    """Answer its queries for ten minutes, and return what it does."""
+    for now_s in range(since_s, since_s + 600, 5):
+        asks = any(isinstance(effect, FindSnapshots) for effect in core.handle(Tick(now_s)))
+        if asks and (effects := core.handle(OffersFound(now_s, UID, offers, **more))):
+            return effects[0]
+    return None
+
+
+@pytest.mark.parametrize("others", [(), (OTHER,)])
+def test_only_an_operator_has_an_expert_reinitialized(others):
+    core = core_of(others=others)
+    assert decision(core) is None
+    core.handle(GivenUp(700.0, UID))
+    created = decision(core, since_s=700)
+    assert isinstance(created, Create)
+    assert created.lost
+
+
+def test_giving_up_ends_when_the_host_returns():
+    core = core_of()
+    core.handle(GivenUp(2.0, UID))
+    core.handle(HostRecordsSeen(3.0, {UID: [HostRecord(SECOND, NEXT)]}))
+    core.handle(GivenUp(3.5, UID))
+    core.handle(HostRecordsSeen(4.0, {}))
+    assert decision(core) is None
+
+
+@pytest.mark.parametrize("others", [(), (OTHER,)])
+def test_a_node_that_restarts_in_isolation_adopts_nothing_until_a_member_answers(others):
+    core = core_of(others=others, stored=BACKUP)
+    assert decision(core, (ME, BACKUP), silent=others) is None
+    core.handle(NodesSeen(700.0, {OTHER: 0}))
+    assert decision(core, (ME, BACKUP), since_s=700).offer == BACKUP
+
+
+def test_a_new_member_creates_only_an_expert_that_cannot_have_been_trained():
+    assert isinstance(decision(core_of(saw_host=False)), Create)
+    assert decision(core_of(saw_host=False, needs_all=True)) is None
+    core = core_of(saw_host=False)
+    assert decision(core, seen=((OTHER, Seen(SECOND, NEXT)),)) is None
+    assert core.memories[UID].last_known.host == NEXT
+
+
+def test_a_finished_run_takes_only_a_backup_that_is_known_to_be_final():
+    assert isinstance(decision(core_of(final_versions={UID: 5}), (OTHER, BACKUP)), Adopt)
+    assert decision(core_of(final_versions={UID: 6}), (OTHER, BACKUP)) is None
+    assert decision(core_of(is_final_unknown=True), (OTHER, BACKUP)) is None
+
+
+@pytest.mark.parametrize(
+    ("needs_all", "rival", "theirs", "wins"),
+    [
+        (True, SECOND, 19, True),
+        (True, SECOND, 20, False),
+        (False, FIRST + 1, 0, True),
+        (False, FIRST + 1, 21, False),
+    ],
+)
+def test_after_a_partition_the_further_state_wins(needs_all, rival, theirs, wins):
+    core = core_of(saw_host=False, needs_all=needs_all)
+    core.handle(Hosted(2.0, UID, FIRST))
+    core.handle(HostRecordsSeen(9.0, {UID: [HostRecord(rival, OTHER)]}))
+    assert core.protects(UID, 9.0)
+    ours = offer(20, generation=FIRST)
+    taken = decision(core, (ME, ours), (OTHER, offer(theirs, host=OTHER, generation=rival)))
+    assert (taken and (taken.offer, taken.epoch > rival)) == ((ours, True) if wins else None)
+
+
+def test_a_returning_host_continues_from_a_successor_that_has_come_and_gone():
+    core = core_of(saw_host=False, stored=offer(5))
+    further = offer(9, host=NEXT, generation=STALE)
+    assert decision(core, (ME, offer(5)), (OTHER, further)).offer == further
