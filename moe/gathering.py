@@ -33,7 +33,8 @@ async def mean_trunk(gossip: GossipPeer, models: Models) -> tuple[int, Mapping[s
 
     With a recipe, trainers end with the same trunk, and the others' may be faulty.
     """
-    own = await gossip.on_model(models.copy)
+    is_agreed = models.spec.recipe and gossip.finished  # its thread may be waiting for experts
+    own = models.newest if is_agreed else await gossip.on_model(models.copy)
     neighbours = () if models.spec.recipe else tuple(gossip.core.neighbourhood.in_order())
     found = [own] + [await gossip.fetch_newest(who) for who, _ in neighbours]
     trunks = [vector for vector in found if vector is not None]

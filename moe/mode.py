@@ -17,7 +17,7 @@ from torch import Tensor
 from murmura.moe.architecture import architecture_of
 from murmura.moe.capacity import expert_bytes_max, find_capacity
 from murmura.moe.disk import part_name, part_of
-from murmura.moe.export import Export, write_final
+from murmura.moe.exporting import Exporting
 from murmura.moe.forecast import expert_count, expert_parameters, trunk_parameters
 from murmura.moe.gathering import LiveExperts
 from murmura.moe.info import MODE, checkpoint_parts
@@ -30,7 +30,7 @@ from murmura.moe.peer import ExpertPeer, PeerSettings
 from murmura.moe.placing import ExpertPlacing
 from murmura.moe.result_store import FINAL_PART
 from murmura.moe.server import ROWS_MAX
-from murmura.moe.stored import UNSEALED, HeldPart, Inventory, store_inventory
+from murmura.moe.stored import HeldPart, Inventory, store_inventory
 from murmura.moe.table import call_figures, expert_rows, host_rows
 from murmura.moe.task import ByteTrainer
 from murmura.moe.training import Trainer, TrunkSetup, TrunkTraining
@@ -42,7 +42,6 @@ from murmura.protocols.moe.settings import MoeSpec, grids_of, sizes_of
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.records import run_key
-from murmura.protocols.schema import encode
 from murmura.protocols.shown import counted
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import Answer, Incoming, Refusal
@@ -57,7 +56,6 @@ from murmura.swarm.mode import (
     NotReadyError,
     Progress,
     RunContext,
-    StageMissingError,
 )
 from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.presence import LOOK_UP_EVERY_S, Presence
@@ -73,8 +71,6 @@ from murmura.swarm.whole_model.setup import initial_state, open_device
 _BEGIN_S: Final = 60.0
 """The wait for all experts, after which a node trains without the missing ones."""
 _LOOK_S: Final = 0.2
-_MOVE_S: Final = 30.0
-"""An export waits this long for experts that are moving to another host."""
 _ACTIVATIONS_SHARE: Final = 1 / 3
 """Of the spare memory, most of which experts may take."""
 _CAPACITY_MAX: Final = 1 << 20
@@ -344,10 +340,11 @@ class MoeMode:
         if self.final_name() is not None:  # it would only evaluate an incomplete model
             await self._wait_for_hosts(math.inf)
 
-    async def _wait_for_hosts(self, timeout_s: float) -> None:
+    async def _wait_for_hosts(self, timeout_s: float) -> bool:
         with trio.move_on_after(timeout_s):
             while self._unhosted:  # noqa: ASYNC110 - the view tells nobody
                 await trio.sleep(_LOOK_S)
+        return not self._unhosted
 
     async def _look_until_begun(self) -> None:
         """Look for other nodes every second until all experts are alive."""
@@ -611,34 +608,10 @@ class MoeMode:
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the whole model; with `checkpoint`, a whole checkpoint as well."""
+        if self._outcome is None:
+            raise ExportRefusedError("this node has not started yet")
+        exporting = Exporting(
+            self._outcome, self._trunk, self._wait_for_hosts, self._missing_experts
+        )
         checkpoint = bool(options.get("checkpoint"))
-        outcome = self._outcome
-        if outcome is None or not await outcome.wait_for_final(_MOVE_S):
-            flaw = UNSEALED if outcome is not None and outcome.is_over else ""
-            export = await self._live_export()
-            return await export.write(
-                path, checkpoint=checkpoint, options=ExportOptions.of(options), flaw=flaw
-            )
-        more = {}
-        if checkpoint:
-            more["start"] = encode(await (await self._live_export()).checkpoint_final())
-        return await write_final(outcome, path, ExportOptions.of(options)) | more
-
-    async def _live_export(self) -> Export:
-        gossip = self._trunk.gossip
-        models = self._trunk.models
-        peer = self._peer
-        placing = self._placing
-        if gossip is None or models is None or peer is None or placing is None:
-            if self._awaited:
-                raise StageMissingError(f"no member that is online hosts {self._awaited}")
-            raise ExportRefusedError("this node does not train, or has not started yet")
-        if not (self._trunk.local.has_data or gossip.finished):
-            raise ExportRefusedError("this node is still fetching the final model")
-        if self._model.has_tokenizer and self._unhosted:  # the trunk's thread may wait for them
-            peer.search.refresh()
-            await self._wait_for_hosts(_MOVE_S)
-            if self._unhosted:
-                raise ExportRefusedError(f"this node is waiting for {self._missing_experts()}")
-        assert self._resources is not None
-        return Export(self._context, self._resources, peer, placing, gossip, models)
+        return await exporting.write(path, ExportOptions.of(options), checkpoint=checkpoint)

@@ -32,6 +32,7 @@ from murmura.swarm.state.checkpoint import (
     FOLDER,
     MANIFEST_SUFFIX,
     TENSORS_SUFFIX,
+    CheckpointManifest,
     CheckpointRefusedError,
     read_manifest,
     stem_of,
@@ -57,6 +58,18 @@ _ROOM_FACTOR: Final = 3
 class _Parts:
     revision: bytes
     model: FinalModel
+
+
+def _parts_in(record: CheckpointManifest) -> _Parts:
+    try:
+        return decode(_Parts, unpack_untrusted(record.note_bytes))
+    except (RemoteProtocolError, SchemaError) as error:
+        raise CheckpointRefusedError("it does not list the final model's parts") from error
+
+
+def recorded_model(record: CheckpointManifest) -> FinalModel:
+    """Return the model of any amendment's record. Raises CheckpointRefusedError."""
+    return _parts_in(record).model
 
 
 def serialized(parameters: Mapping[str, Tensor]) -> Iterator[memoryview]:
@@ -86,9 +99,8 @@ class ResultStore:
 
     def read_model(self) -> FinalModel | None:
         try:
-            note = read_manifest(self._record, self._run.run_id).note_bytes
-            parts = decode(_Parts, unpack_untrusted(note))
-        except (CheckpointRefusedError, RemoteProtocolError, SchemaError):
+            parts = _parts_in(read_manifest(self._record, self._run.run_id))
+        except CheckpointRefusedError:
             return None
         return parts.model if parts.revision == revision_of(self._run) else None
 

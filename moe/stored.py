@@ -22,7 +22,7 @@ from torch import Tensor
 from murmura.moe.architecture import architecture_of
 from murmura.moe.disk import part_name
 from murmura.moe.info import TRUNK, checkpoint_parts
-from murmura.moe.result_store import ResultStore, hash_of
+from murmura.moe.result_store import FINAL_PART, ResultStore, hash_of, recorded_model
 from murmura.protocols.ids import RunID
 from murmura.protocols.moe.result.messages import FinalModel
 from murmura.protocols.moe.result.setbacks import flaw_of, warnings_of
@@ -38,6 +38,11 @@ from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_seal
 log = logging.getLogger(__name__)
 
 UNSEALED: Final = "the members have not yet agreed on the run's result"
+_EARLIER: Final = "this model is from before the last amendment"
+_MIXED: Final = (
+    "some experts may be from older backups; for their last states, export while all hosts run, or"
+    " stop them and name their state directories with --also DIR"
+)
 INVENTORY: Final = "inventory.msgpack"
 """Among the checkpoints, so that it is deleted and put aside with them."""
 
@@ -78,7 +83,15 @@ def stored_model(run: RunSpec, checkpoints: Sequence[Checkpoint]) -> StoredModel
     folders = dict.fromkeys(c.folder.parent.parent for c in checkpoints)
     stores = [ResultStore(folder, run) for folder in folders]
     final = next(filter(None, (store.read_model() for store in stores)), None)
-    model = _final(run, final, stores, checkpoints) if final else _unfinished(run, checkpoints)
+    if final is not None:
+        model = _final(run, run.training.steps, final, stores, checkpoints)
+    else:
+        try:
+            model = _unfinished(run, checkpoints)
+        except ExportError:
+            if not (found := _earlier(run, stores, checkpoints) or _mixed(run, checkpoints)):
+                raise
+            model = found
     setbacks = [setback for store in stores for setback in store.read_setbacks()]
     return replace(
         model,
@@ -87,14 +100,41 @@ def stored_model(run: RunSpec, checkpoints: Sequence[Checkpoint]) -> StoredModel
     )
 
 
+def _earlier(
+    run: RunSpec, stores: Sequence[ResultStore], checkpoints: Sequence[Checkpoint]
+) -> StoredModel | None:
+    """Return the model with which the run had finished before an amendment."""
+    records = (c.manifest for c in checkpoints if c.manifest.part == FINAL_PART)
+    for record in sorted(records, key=lambda record: -record.version):
+        with suppress(CheckpointRefusedError, PartsMissingError):
+            model = _final(run, record.version, recorded_model(record), stores, checkpoints)
+            return replace(model, flaw=_EARLIER, warnings=(_EARLIER,))
+    return None
+
+
+def _mixed(run: RunSpec, checkpoints: Sequence[Checkpoint]) -> StoredModel | None:
+    """Return the newest state of each part, unless it could pass for the final model."""
+    if any(c.folder.parent.name != FOLDER for c in checkpoints):  # a full checkpoint is better
+        return None
+    newest = _newest(checkpoints)
+    names = checkpoint_parts(run)
+    if not newest.keys() >= set(names):
+        return None
+    step, *versions = (newest[name].manifest.version for name in names)
+    if step >= run.training.steps:
+        return None
+    about = {"trunks": 1, **step_facts(versions)}
+    return StoredModel(step, assemble_parts(run, newest), about, warnings=(_MIXED,))
+
+
 def _final(
     run: RunSpec,
+    steps: int,
     final: FinalModel,
     stores: Sequence[ResultStore],
     checkpoints: Sequence[Checkpoint],
 ) -> StoredModel:
     """A node that had no room for a copy has only the checkpoints of its own parts."""
-    steps = run.training.steps
     names = checkpoint_parts(run)
     hashes = dict(zip(names, (final.trunk, *final.experts), strict=True))
     versions = dict(zip(names, (steps, *final.versions), strict=True))

@@ -165,6 +165,35 @@ def test_only_a_command_gives_an_expert_up_and_every_member_remembers(kind):
     play(scenario)
 
 
+def test_an_export_does_not_hang_on_a_host_that_has_just_failed():
+    async def scenario(world):
+        _, (a, _, c) = await start(world, FULL.with_keys(NO_BACKUPS))
+        await c.sleep()
+        await trio.sleep(5)
+        refused = await a.murmura("export model", 200)
+        assert refused.code == 1
+        assert "last held by c" in refused.stderr
+
+    play(scenario)
+
+
+def test_the_survivor_of_two_waits_and_can_export_its_backups():
+    async def scenario(world):
+        kind = KINDS["moe"].with_keys({"moe.nodes_to_start": 2, "moe.snapshot_every_s": 5})
+        a, b = await Run(world, kind).start(a="", b="")
+        await world.until(lambda: a.step >= 6)
+        await b.kill()
+        await trio.sleep(200)
+        assert "murmura resume --force" in a.progress.waiting_for
+        export = await a.murmura("export model")
+        assert (export.code, "older backups" in export.stderr) == (0, True)
+        await a.output("resume --force")
+        await finish(world, a)
+        assert (section(a)["experts_adopted"], section(a)["experts_lost"]) == (3, 0)
+
+    play(scenario)
+
+
 def test_an_older_backup_is_reported_with_the_steps_lost():
     async def scenario(world):
         _, (a, b, c) = await start(world, KINDS["moe"].with_keys({"moe.snapshot_every_s": 40}), 14)
@@ -204,7 +233,11 @@ def test_an_amendment_lets_the_experts_train_again():
         _, nodes = await start(world, MIXTURE)
         await finish(world, *nodes)
         before = json.loads(await nodes[0].output("export before --json"))
+        world.internet.partition("a")
         await nodes[0].output("amend --steps 20")
+        await trio.sleep(60)
+        assert await exported(nodes[0]) == hash_at("before")
+        world.internet.partition()
         await world.until(lambda: all(node.step == 20 for node in nodes))
         await finish(world, *nodes)
         after = json.loads(await nodes[0].output("export after --json"))
