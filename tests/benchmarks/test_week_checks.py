@@ -11,6 +11,7 @@ from benchmarks.week.plans import Pair, Plan
 from benchmarks.week.week import play_week
 from murmura.node.errors import NodeError
 from murmura.swarm.export import single_file
+from murmura.swarm.mode import Handover
 
 GOSSIP = Plan("gossip", "guests", progress=0.5)
 
@@ -21,6 +22,10 @@ def during(first, second, plan=GOSSIP, **timing):
 
 async def nothing(*_, **__):
     return []
+
+
+async def no_handover(*_, **__):
+    return Handover(None, 0, ())
 
 
 async def forever(*_, **__):
@@ -56,7 +61,7 @@ BUGS = {
     "false_health_reports": (GOSSIP, {"protocols.health.Health.problem": lambda *_: "injected"}),
     "silent_stalls": (
         during("kill_all", "evening"),
-        {"node.run.checkpoints.Checkpoints.load": forever},
+        {"swarm.whole_model.peer.WholeModelPeer._run_job": forever},
     ),
     "damaged_results": (
         dataclasses.replace(GOSSIP, after_the_end=(Pair("stop", "return"),)),
@@ -65,7 +70,7 @@ BUGS = {
     "failed_exports": (during("stop", "pause"), {"node.stored.export.export_runs": refuse}),
     "lost_on_leave": (
         during("leave", "leave", Plan("moe, full machines", "guests")),
-        {"node.control.handlers.replacing._hand_over": nothing},
+        {"node.control.handlers.replacing._hand_over": no_handover},
     ),
 }
 ROUTED = Plan("routed", "relay")
