@@ -200,8 +200,7 @@ class PipelineMode:
     ) -> None:
         context = self._context
         node_options = self._context.options
-        fresh = not self._begun or self._goes_back or self._given_up is not None
-        restart = await self._from_disk() if fresh else None
+        restart = await self._from_disk()  # also after a failure, which may have ended the quorum
         self._goes_back = self._forces_term = False
         # A former member never creates the run again: it resumes from disk, or joins.
         has_checkpoint = restart is not None and restart.found.disk.claims

@@ -203,3 +203,14 @@ def test_giving_up_a_host_says_what_is_lost_and_the_warning_outlasts_a_restart()
         assert "the run went back" in owner.progress.warnings[0]
 
     play(scenario)
+
+
+def test_a_run_resumes_from_disk_after_a_failed_service_has_ended_its_quorum():
+    async def scenario(world):
+        nodes = await Run(world, TWO_STAGES).start(a="", b="")
+        await world.until(lambda: all(map(copied_step, nodes)))
+        step = nodes[0].step
+        min(nodes, key=lambda node: node.peer_id).crash("pipeline")
+        await world.until(lambda: all(node.step > step + 1 for node in nodes), 300)
+
+    play(scenario)
