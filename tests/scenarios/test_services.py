@@ -26,7 +26,10 @@ def test_a_run_finishes_after_each_service_has_crashed(mode):
         await world.until(lambda: all(node.progress.finished for node in nodes))
         status = owner.status()
         assert status["unhealthy_reasons"] == []
-        restarts = {name: status["services"][name]["restarts"] for name in services}
-        assert restarts == dict.fromkeys(services, 1)
+        assert all(status["services"][name]["restarts"] for name in services)
+        failures = [line for line in owner.log if line.startswith("service failed")]
+        # A pipeline rolls back by restarting its service.
+        assert all("InjectedError" in line or "LostMajority" in line for line in failures)
+        assert not world.errors
 
     play(scenario)
