@@ -93,7 +93,8 @@ def test_two_seeds_of_each_mode_break_no_invariant():
 @pytest.mark.parametrize("seed", range(1005, 1010))
 def test_a_seed_gives_the_same_week_in_every_process(seed):
     def log():
-        return re.sub(r"memory_mb=\d+", "", week("--replay", seed).stderr).splitlines()
+        of_the_real_machine = r"(\w+_mb|microbatch_tokens|control\.sock after_s)=[\d.]+"
+        return re.sub(of_the_real_machine, "", week("--replay", seed).stderr).splitlines()
 
     first = log()
     assert len(first) > 100

@@ -13,6 +13,7 @@ from safetensors.torch import load_file
 
 from benchmarks.week.checks.holdings import (
     SPLIT_MODES,
+    folder_of,
     revision_of,
     routed_experts,
     run_of,
@@ -129,7 +130,8 @@ class Results:
 
     def _has_model(self, node: Node, run: RunSpec) -> bool:
         if run.mode == "routed":
-            return bool(routed_experts(node, run)) and not self._group.to_undo
+            has_base = (folder_of(node, run) / "model").exists()
+            return has_base and bool(routed_experts(node, run)) and not self._group.to_undo
         if whole_step(node, run):
             self._holders.add((node, run.name))
         return (node, run.name) in self._holders
