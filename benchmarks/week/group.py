@@ -15,7 +15,6 @@ from benchmarks.week.kinds import Kind, Run
 from benchmarks.week.world.node import Node
 from benchmarks.week.world.relay import Relay
 from benchmarks.week.world.world import World
-from murmura.node.host.identity import Identity
 
 Setup = Literal["team", "job", "relay", "guests"]
 """Members follow a queue, exit with an export, connect through a relay, or need to be admitted."""
@@ -47,9 +46,7 @@ class Group:
     async def start(self) -> None:
         founder = self.founder
         if self.setup == "guests":
-            founder.state_dir.mkdir(mode=0o700)
-            owner = Identity.load_or_create(founder.state_dir / "identity.key").peer_id
-            self.run.kind = self.run.kind.with_keys({"security.owner": f'"{owner}"'})
+            self.run.kind = self.run.kind.with_keys({"security.owner": f'"{founder.peer_id}"'})
         relay = f"--relay-token {self.relay.token.to_text()}" if self.relay else ""
         await self.run.found(founder, f"{relay} {self._flags(founder)}")
         self._lines[founder] = founder.line
@@ -104,7 +101,7 @@ class Group:
         self.members.append(node)
         self.findings.note("newcomers", node)
         if self.setup == "guests":
-            await world.until(lambda: node.participation)
+            await world.within(5.0, lambda: node.participation)
             self.to_undo.append((self.founder, f"admit {node.peer_id}"))
             await self.end_exclusions()
         return node

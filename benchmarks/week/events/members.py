@@ -167,7 +167,7 @@ async def restore_backup(scene: Scene) -> None:
     with scene.operating(each for each in group.online() if each.run) as node:
         assert node.run is not None
         folder = folder_of(node, node.run)
-        backup = shutil.copytree(folder, node.files / "backup")
+        backup = shutil.copytree(folder, node.files / "backup", symlinks=True)
         withdrawn[node.peer_id] = None
         withdrawn[node.peer_id] = await scene.command(node, "experts --withdraw") or None
         await scene.stop(node)

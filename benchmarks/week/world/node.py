@@ -8,7 +8,7 @@ import random
 import shlex
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -98,9 +98,10 @@ class Node:
     def step(self) -> int:
         return self.progress.step or 0
 
-    @property
+    @cached_property
     def peer_id(self) -> PeerID:
-        return Identity.load(self.state_dir / "identity.key").peer_id
+        self.state_dir.mkdir(mode=0o700, exist_ok=True)
+        return Identity.load_or_create(self.state_dir / "identity.key").peer_id
 
     def status(self) -> dict[str, Any]:
         """Return what `murmura status --json` prints; empty if it does not run."""
@@ -141,9 +142,9 @@ class Node:
     async def stop(self) -> None:
         """Send SIGTERM, and wait for the exit."""
         log.info("%s gets SIGTERM", self)
-        self.wake()
         with trio.fail_after(_COMMAND_S):
             while self.is_running:
+                self.wake()
                 if self.participation:
                     self.participation.machine.lifecycle.drain("SIGTERM")
                 await trio.sleep(_START_S / 2)

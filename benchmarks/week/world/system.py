@@ -35,6 +35,8 @@ START_UNIX_S: Final = 1_801_439_760.0
 _READING_S: Final = 1e-4
 """The time between two readings of a clock by one thread, so that no duration is zero."""
 _INFERENCE_SHARE: Final = 0.05
+_HUNG_S: Final = 1000.0
+"""In real time. A thread may block on something that is not simulated."""
 
 
 def simulate(main: Callable[[], Awaitable[T]], seed: int) -> T:
@@ -44,7 +46,7 @@ def simulate(main: Callable[[], Awaitable[T]], seed: int) -> T:
         _run_child(main, seed, sender)
     sender.close()
     try:
-        result, failure = receiver.recv()
+        result, failure = receiver.recv() if receiver.poll(_HUNG_S) else (None, "it hangs")
     finally:
         receiver.close()
         os.kill(child, signal.SIGKILL)

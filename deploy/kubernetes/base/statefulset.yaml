@@ -34,7 +34,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: murmura
-          image: murmura:0.8.1
+          image: murmura:0.9.0
           args: ["run"]
           env:
             - name: MURMURA_LISTEN
