@@ -20,7 +20,6 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.result.agreement import Agreement
 from murmura.protocols.moe.result.messages import FinalModel, FinalName, FinalWanted
-from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.swarm.export.stored_model import parameters_of
 from murmura.swarm.mode import ExportRefusedError
@@ -31,6 +30,8 @@ log = logging.getLogger(__name__)
 _TURN_S: Final = 30.0
 _GATHERED_BYTES_PER_S: Final = 10e6
 _AGAIN_S: Final = 3.0
+_FETCHES_MAX: Final = 20
+"""Outlasts the report of a member that has failed, so that only a false one reaches it."""
 _ROOM_S: Final = 15.0
 _SPREAD_S: Final = 10.0
 """How long a node waits for the members to name its final model too, before it has finished."""
@@ -67,7 +68,7 @@ class Ending:
         self._taken_s = -math.inf
         self._copy_at_s = -math.inf
         self._lacks_room = False
-        self._trunk: tuple[str, bytes] | None = None
+        self._failed_fetches = 0
 
     async def restore(self, remembered: FinalModel | None) -> None:
         """`remembered` is from before a restart of the mode, and may not have been written."""
@@ -85,7 +86,7 @@ class Ending:
             await trio.sleep(LOOK_S)
             if self.name in self.agreement.given_up:
                 await self._adopt(None)
-            decision = await self._decide(can_seal=is_hosted() and self._members.has_asked_all)
+            decision = self._decide(can_seal=is_hosted() and self._members.has_asked_all)
             if decision is not None:
                 model = await (self._seal() if decision == "seal" else self._fetch(decision))
                 if model is None:
@@ -126,23 +127,11 @@ class Ending:
 
     # --- choosing the model ---
 
-    async def _decide(self, *, can_seal: bool) -> FinalName | Literal["seal"] | None:
+    def _decide(self, *, can_seal: bool) -> FinalName | Literal["seal"] | None:
         own = self._members.own()
-        trunk = await self._agreed_trunk() if own.is_done and self.model is None else None
         reports = {**self._training.unfinished_neighbours(), **self._members.reports}
         now_s = trio.current_time()
-        return self.agreement.decide(now_s, own, reports, trunk=trunk, can_seal=can_seal)
-
-    async def _agreed_trunk(self) -> bytes | None:
-        if not self._context.run.settings(MoeSpec).recipe:
-            return None
-        name = self._training.final_name() or ""
-        if self._trunk is None or self._trunk[0] != name:
-            self._trunk = (
-                name,
-                await trio.to_thread.run_sync(hash_of, await self._in_use(None) or {}),
-            )
-        return self._trunk[1]
+        return self.agreement.decide(now_s, own, reports, can_seal=can_seal)
 
     async def _seal(self) -> FinalModel | None:
         keeps = await self.parts.has_room(len(self._uids))
@@ -161,7 +150,7 @@ class Ending:
             return None
         trunk = await trio.to_thread.run_sync(hash_of, mean)
         await self.parts.hold(trunk, mean)
-        if await self._decide(can_seal=True) != "seal":  # another member was faster
+        if self._decide(can_seal=True) != "seal":  # another member was faster
             return None
         return FinalModel(trunk, tuple(hashes), tuple(versions), trunks)
 
@@ -170,7 +159,12 @@ class Ending:
             model = await self._members.ask(peer, FinalWanted(), FinalModel)
             sizes = {len(model.experts), len(model.versions)} if model else set()
             if model and model.name == name and sizes == {len(self._uids)}:
+                self._failed_fetches = 0
                 return model
+        self._failed_fetches += 1
+        if self._failed_fetches >= _FETCHES_MAX:
+            self._failed_fetches = 0
+            self.agreement.given_up.add(name)
         return None
 
     async def _adopt(self, model: FinalModel | None) -> None:

@@ -484,7 +484,7 @@ class MoeMode:
     def final_name(self) -> str | None:
         """See `swarm.mode.Concluding`."""
         name = self._outcome.ending.name if self._outcome is not None else None
-        return (name.trunk + name.experts).hex() if name else None
+        return name.hex() if name else None
 
     def is_replicating(self) -> bool:
         """See `swarm.mode.Replicating`."""

@@ -86,7 +86,7 @@ class TrunkTraining:
         self._run = context.run
         self._averaging = context.run.settings(MoeSpec).averaging()
         self._own = OwnModel.of(context, TRUNK)
-        self.local = LocalTraining(context, self.final_name)
+        self.local = LocalTraining(context, self._final_model)
         self.gossip: GossipPeer | None = None
         self.models: Models | None = None
         self.left = trio.Event()
@@ -211,7 +211,7 @@ class TrunkTraining:
     def _evaluated(self, evaluation: Evaluation) -> None:
         self.local.evaluated(evaluation, self.step)
 
-    def final_name(self) -> str | None:
+    def _final_model(self) -> str | None:
         if self.gossip is None or not self.gossip.finished:
             return None
         team = self.gossip.core.team

@@ -4,6 +4,7 @@
 |---|---|
 | create the expert | training has begun, and the expert may have taken part |
 | adopt a snapshot | no other node answered: this one may be cut off from a run that continues |
+| | it predates the last host, which may have trained for as long as this node was stopped |
 | | the run has finished, and the snapshot lacks steps of the final model |
 
 It waits until a holder returns, or an operator gives the expert up.
@@ -50,7 +51,8 @@ class Safeguard:
             is_safe = memory.is_given_up or self._is_new(event, memory)
         else:
             is_certain = memory.is_given_up or memory.last_host in failed
-            is_doubtful = self.is_final_unknown or _is_isolated(event, memory)
+            is_stale = not memory.alive and choice[0].epoch < memory.epoch
+            is_doubtful = is_stale or self.is_final_unknown or _is_isolated(event, memory)
             is_safe = (is_certain or not is_doubtful) and not self.is_behind_final(
                 event.uid, choice[0]
             )

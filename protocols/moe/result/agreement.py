@@ -5,11 +5,11 @@ If it fails, the next one has its turn. The others take that model on these term
 
 | This node | The model must |
 |---|---|
-| has finished its trunk | have that trunk if trainers agree on one, and nobody may still train |
+| has finished its trunk | exist, once nobody trains: members that return late must not seal a second one |
 | has no final model | be that of most other trainers, who outnumber those that still train |
 | has another one | be that of most members, this node included |
 
-So a single false member cannot end or change the run of two others.
+So a single false member can neither end the training of two others, nor replace their final model.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Agreement:
         """Each trainer's highest step, and when it was first reported."""
         self._ready_s = math.inf
         self.given_up: set[FinalName] = set()
-        """Models of which an operator has given up a part."""
+        """Models of which an operator has given up a part, or that their holders fail to describe."""
         self.is_forced = False
         """The operator accepts a model however few members hold it."""
 
@@ -52,23 +52,20 @@ class Agreement:
         own: Report,
         members: Mapping[PeerID, Report],
         *,
-        trunk: bytes | None,
         can_seal: bool,
     ) -> FinalName | Literal["seal"] | None:
         """Return a model to take from its holders, or whether to seal one.
 
         Args:
-          trunk: the hash of this node's finished trunk, in a run whose trainers agree on one.
           can_seal: every expert has a host, and every member has been asked.
         """
         training = self._count_training(now_s, {**members, self._me: own})
         voters = sum(r.step is not None or r.final is not None for r in members.values())
-        held = self.held(members)
-        for name, holders in held.most_common():
+        for name, holders in self.held(members).most_common():
             if own.final is not None:
                 is_taken = name != own.final and 2 * holders > voters + 1
             else:
-                fits = own.is_done and not training and trunk in (None, name.trunk)
+                fits = own.is_done and not training
                 is_taken = fits or self.is_forced or (2 * holders > voters and holders > training)
             if is_taken:
                 return name
@@ -76,8 +73,7 @@ class Agreement:
             self._ready_s = math.inf
             return None
         self._ready_s = min(self._ready_s, now_s)
-        # A model with another trunk gets a turn too: the trainers may yet agree on that trunk.
-        turn = bool(held) + sum(r.is_done and peer < self._me for peer, r in members.items())
+        turn = sum(r.is_done and peer < self._me for peer, r in members.items())
         return "seal" if now_s >= self._ready_s + turn * self._turn_s else None
 
     def held(self, members: Mapping[PeerID, Report]) -> Counter[FinalName]:

@@ -23,8 +23,10 @@ def judge_deposit(
     Args:
       here: the generation and version of our own state of the expert, hosted or kept.
     """
-    if here is not None and (here >= offer.age or here[1] >= offer.version):
+    if here is not None and (here >= offer.age or here[1] > offer.version):
         return "kept"
     is_witnessed = sender != offer.host and plausible(offer.epoch)
     fills_gap = here is None and is_witnessed and memory.missing_since_s is not None
-    return "fetch" if not is_hosted and (memory.signed_by_a_host(offer) or fills_gap) else "refuse"
+    if not is_hosted and (memory.signed_by_a_host(offer) or fills_gap):
+        return "fetch"
+    return "kept" if here is not None and here[1] == offer.version else "refuse"

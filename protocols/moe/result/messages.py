@@ -28,11 +28,8 @@ SETBACKS_MAX: Final = 8192
 _EXPERTS_MAX: Final = 16384
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class FinalName:
-    trunk: Root
-    experts: Root
-    """The hash of the experts' hashes."""
+FinalName: TypeAlias = Root
+"""The hash of all parts' hashes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +44,7 @@ class FinalModel:
 
     @property
     def name(self) -> FinalName:
-        return FinalName(self.trunk, hashlib.sha256(b"".join(self.experts)).digest())
+        return hashlib.sha256(b"".join((self.trunk, *self.experts))).digest()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

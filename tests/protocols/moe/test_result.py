@@ -7,12 +7,12 @@ import pytest
 from murmura.protocols.moe.evidence import Memory
 from murmura.protocols.moe.result.agreement import STALLED_S, Agreement
 from murmura.protocols.moe.result.deposit import judge_deposit
-from murmura.protocols.moe.result.messages import FinalName, Report, Setback
+from murmura.protocols.moe.result.messages import Report, Setback
 from murmura.protocols.moe.result.setbacks import SeenVersions, Setbacks, flaw_of, warnings_of
 from tests.protocols.moe.test_returning import ME, NEXT, OTHER, SECOND, STALE, offer
 
 TURN_S = 30.0
-OURS, THEIRS = (FinalName(bytes([n]) * 32, bytes(32)) for n in (1, 2))
+OURS, THEIRS = (bytes([n]) * 32 for n in (1, 2))
 TRAINING = Report(step=3)
 DONE = Report(step=9, is_done=True)
 
@@ -24,10 +24,7 @@ def holding(name):
 def decisions(own, *others, me=ME, times_s=(0.0, 1e4), can_seal=True):
     agreement = Agreement(me, steps=9, turn_s=TURN_S)
     members = dict(zip(sorted({ME, NEXT, OTHER} - {me}), others, strict=False))
-    return [
-        agreement.decide(now_s, own, members, trunk=OURS.trunk, can_seal=can_seal)
-        for now_s in times_s
-    ]
+    return [agreement.decide(now_s, own, members, can_seal=can_seal) for now_s in times_s]
 
 
 def test_finished_trainers_seal_in_turn_once_every_expert_has_a_host():
@@ -40,9 +37,8 @@ def test_a_stalled_trainer_delays_the_end_for_a_limited_time():
     assert decisions(DONE, TRAINING, times_s=(0, 1, STALLED_S)) == [None, None, "seal"]
 
 
-def test_a_finished_trainer_takes_a_model_with_its_trunk():
-    assert decisions(DONE, holding(OURS), DONE)[0] == OURS
-    assert decisions(DONE, holding(THEIRS), DONE) == [None, "seal"]
+def test_members_that_finish_late_take_the_model_instead_of_sealing_a_second():
+    assert decisions(DONE, holding(THEIRS), DONE) == [THEIRS, THEIRS]
 
 
 def test_a_node_that_only_hosts_takes_the_model_of_its_trainer():
@@ -96,6 +92,8 @@ def test_only_a_loss_after_the_last_step_makes_a_lesser_model():
         (OTHER, SECOND, None, "fetch"),
         (NEXT, SECOND, (SECOND, 4), "fetch"),
         (NEXT, SECOND, (SECOND, 5), "kept"),
+        (NEXT, SECOND, (SECOND - 1, 5), "fetch"),
+        (NEXT, SECOND, (SECOND - 1, 6), "kept"),
         (OTHER, STALE, None, "fetch"),
         (NEXT, STALE, None, "refuse"),
         (OTHER, STALE, (SECOND, 4), "refuse"),

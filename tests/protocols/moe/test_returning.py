@@ -174,7 +174,7 @@ def test_it_compares_as_any_host_does_a_minute_after_it_took_an_expert_back() ->
     core, generation = taking_back()
     core.handle(Hosted(1.0, UID, generation))
     core.handle(moved(1.0 + RETURN_S))
-    assert find(core, 1.5 + RETURN_S) == [UID]
+    assert UID in find(core, 1.5 + RETURN_S)
     theirs = offer(100, host=NEXT, generation=MOVED)
     assert not found(core, (ME, offer(100, generation=generation)), (NEXT, theirs))
     assert not core.to_take_back

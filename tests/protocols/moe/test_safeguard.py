@@ -72,6 +72,13 @@ def test_a_node_that_restarts_in_isolation_adopts_nothing_until_a_member_answers
     assert decision(core, (ME, BACKUP), since_s=700).offer == BACKUP
 
 
+def test_members_that_stopped_first_wait_for_the_one_that_took_their_experts():
+    handed_over = offer(5, generation=FIRST)
+    core = core_of(saw_host=False)
+    core.restore(0.0, {UID: [Seen(FIRST, ME), Seen(SECOND, NEXT)]}, {UID: handed_over})
+    assert decision(core, (ME, handed_over)) is None
+
+
 def test_a_new_member_creates_only_an_expert_that_cannot_have_been_trained():
     assert isinstance(decision(core_of(saw_host=False)), Create)
     assert decision(core_of(saw_host=False, needs_all=True)) is None

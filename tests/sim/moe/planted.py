@@ -294,6 +294,9 @@ def _believes_records(self: Returning, now_s: float, memories: Any, seen: Any, o
 
 _NO_LEAD = (returning, "LEAD_MIN", 1 << 30)
 """Comparing versions would repair the mistake."""
+_NO_CONTEST = (Returning, "contest", lambda *_: None)
+_NO_SAFEGUARD = (safeguard.Safeguard, "review", lambda self, choice, *_: choice)
+"""Likewise."""
 _restore = Returning.restore
 _judge_call = judge_call
 _witnessed = evidence._witnessed
@@ -313,13 +316,13 @@ _begin = LookUps.begin
 SUITE: Final = (
     Planted("whoever asks is averaged with", OnlyReplicasBlend, ((Replicas, "is_replica", _everybody_averages),), first_seed=5),
     Planted("who is a replica stays one", ReplicasFollow, ((Replicas, "_stop", _goes_on),), first_seed=28),
-    Planted("a replica that is gone is named for ever", ReplicasFollow, ((replicas, "LOST_S", 1e9),), first_seed=89),
+    Planted("a replica that is gone is named for ever", ReplicasFollow, ((replicas, "LOST_S", 1e9),), first_seed=115),
     Planted("hosting does not go before", ReplicasAreFew, ((Replicas, "_make_room", _keeps_all),), first_seed=8),
     Planted("who comes back leaves nothing to others", LeftToItsHost, ((returning, "RETURN_S", 0.0),)),
     Planted("what goes on elsewhere is taken back", TakesBackTheNewest, ((Returning, "is_ours_still", _takes_it_anyway), _NO_LEAD), first_seed=27),
     Planted("what was handed over is taken back", TakesBackTheNewest, ((Returning, "restore", _takes_all_back),)),
-    Planted("a record of who died as well is believed", GoesOnWhereItWas, ((Returning, "restore", _believes_records), _NO_LEAD), first_seed=30),
-    Planted("who has taken an expert over is not remembered", TakesBackTheNewest, ((Placement, "_handed_over", _forgets_successors),), first_seed=13),
+    Planted("a record of who died as well is believed", GoesOnWhereItWas, ((Returning, "restore", _believes_records), _NO_LEAD, _NO_SAFEGUARD, _NO_CONTEST), first_seed=30),
+    Planted("who has taken an expert over is not remembered", TakesBackTheNewest, ((Placement, "_handed_over", _forgets_successors),), first_seed=30),
     Planted("an expert that no present node has is reinitialized", WaitsForItsHolder, ((safeguard.Safeguard, "_is_new", lambda *_: True),)),
     Planted("an isolated node adopts", WaitsForItsHolder, ((safeguard, "_is_isolated", lambda *_: False),)),
     Planted("an epoch is not drawn", OneHostPerGeneration, ((placement, "next_generation", _count_only),)),
@@ -335,12 +338,12 @@ SUITE: Final = (
     Planted("who leaves gives nothing away", HandOverLosesNothing, ((Placement, "_hand_over_all", _leaves_at_once),)),
     # Rare. To find another seed, filter for much message loss, one keeper, and a power loss before the first checkpoint.
     Planted("who is silent is taken to have no snapshot", NothingIsLost,
-            ((Placement, "_offers_found", _offers_at_once),), first_seed=38871),
+            ((Placement, "_offers_found", _offers_at_once), _NO_SAFEGUARD, _NO_CONTEST), first_seed=38871),
     Planted("the newest offer counts, whoever signed it", OnlyWhatAHostSigned,
             ((evidence.Memory, "signed_by_a_host", _everybody_signs),), first_seed=5),
     Planted("a stranger's snapshot is the last resort", OnlyWhatAHostSigned, ((evidence, "_witnessed", _last_resort),), first_seed=5),
     Planted("a signer is its own witness", OnlyWhatAHostSigned, ((evidence, "_witnessed", _own_witness),), first_seed=5),
-    Planted("nobody waits for who has offered a snapshot", NothingIsLost, ((evidence, "_waits", _hurries),), first_seed=15),
+    Planted("nobody waits for who has offered a snapshot", NothingIsLost, ((evidence, "_waits", _hurries), _NO_SAFEGUARD, _NO_CONTEST), first_seed=15),
     Planted("a keeper that knows no host takes anybody's", KeptIsGenuine, ((Store, "judge", _first_come),)),
     Planted("a keeper follows a former host", KeptIsGenuine, ((Store, "judge", _former_host),), first_seed=36),
     Planted("an expert is taken from whoever offers it", OnlyWhatAHostSigned,
