@@ -321,7 +321,7 @@ SUITE: Final = (
     Planted("who comes back leaves nothing to others", LeftToItsHost, ((returning, "RETURN_S", 0.0),)),
     Planted("what goes on elsewhere is taken back", TakesBackTheNewest, ((Returning, "is_ours_still", _takes_it_anyway), _NO_LEAD), first_seed=27),
     Planted("what was handed over is taken back", TakesBackTheNewest, ((Returning, "restore", _takes_all_back),)),
-    Planted("a record of who died as well is believed", GoesOnWhereItWas, ((Returning, "restore", _believes_records), _NO_LEAD, _NO_SAFEGUARD, _NO_CONTEST), first_seed=30),
+    Planted("a record of who died as well is believed", GoesOnWhereItWas, ((Returning, "restore", _believes_records), _NO_LEAD, _NO_SAFEGUARD, _NO_CONTEST), first_seed=178),
     Planted("who has taken an expert over is not remembered", TakesBackTheNewest, ((Placement, "_handed_over", _forgets_successors),), first_seed=30),
     Planted("an expert that no present node has is reinitialized", WaitsForItsHolder, ((safeguard.Safeguard, "_is_new", lambda *_: True),)),
     Planted("an isolated node adopts", WaitsForItsHolder, ((safeguard, "_is_isolated", lambda *_: False),)),
@@ -336,9 +336,9 @@ SUITE: Final = (
             ((Placement, "_handed_over", _handed_over_anyway),)),
     Planted("an expert steps while it is handed over", HandOverLosesNothing, ((shell, "judge_call", _frozen_steps),)),
     Planted("who leaves gives nothing away", HandOverLosesNothing, ((Placement, "_hand_over_all", _leaves_at_once),)),
-    # Rare. To find another seed, filter for much message loss, one keeper, and a power loss before the first checkpoint.
+    # Rare. To find another seed, filter for much message loss, one keeper, and a crash.
     Planted("who is silent is taken to have no snapshot", NothingIsLost,
-            ((Placement, "_offers_found", _offers_at_once), _NO_SAFEGUARD, _NO_CONTEST), first_seed=38871),
+            ((Placement, "_offers_found", _offers_at_once), _NO_SAFEGUARD, _NO_CONTEST), first_seed=1802),
     Planted("the newest offer counts, whoever signed it", OnlyWhatAHostSigned,
             ((evidence.Memory, "signed_by_a_host", _everybody_signs),), first_seed=5),
     Planted("a stranger's snapshot is the last resort", OnlyWhatAHostSigned, ((evidence, "_witnessed", _last_resort),), first_seed=5),
