@@ -9,17 +9,20 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Annotated, Final
 
 from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.schema import Size
 from murmura.protocols.untrusted import decoder_of
 
 SERVICE: Final = "completion"
+REQUEST: Final = {"final": True}
+"""Asks for `Report.final` too, which releases before 0.9 would reject."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
-    """A node's reply to the request `{}`."""
+    """A node's reply to the request `{}` or `REQUEST`."""
 
     phase: RunID | None = None
     """None until the node knows its run."""
@@ -29,6 +32,8 @@ class Report:
     """It is training, or exchanging the final model."""
     collecting: bool = False
     """It is going to export or leave, and needs the members until it has its result."""
+    final: Annotated[str, Size(0, 64)] = ""
+    """The hash of its final model, if it knows one."""
 
 
 report_untrusted = decoder_of(Report)
@@ -77,9 +82,12 @@ class Barriers:
 
 
 def _working(own: Report, members: Mapping[PeerID, Report]) -> frozenset[PeerID]:
-    """If a member has finished another phase, one of the two is about to apply an amendment."""
     return frozenset(
-        peer
-        for peer, report in members.items()
-        if report.working or (report.finished and report.phase != own.phase)
+        peer for peer, report in members.items() if report.working or _differs(own, report)
     )
+
+
+def _differs(own: Report, other: Report) -> bool:
+    """If so, one of the two is about to apply an amendment, or to adopt the other's model."""
+    has_other_model = len({own.final, other.final} - {""}) > 1
+    return other.finished and (other.phase != own.phase or has_other_model)

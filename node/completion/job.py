@@ -89,6 +89,10 @@ class Job:
             nursery.cancel_scope.cancel()
         if self.exits:
             machine.lifecycle.drain("the run has finished")
+            return
+        while not has_queue():
+            await completion.wait_for_other_result()
+            await self._complete(participation, completion, has_queue)
 
     def require_done(self) -> None:
         """After the node has stopped, raise NodeError unless the job is complete."""

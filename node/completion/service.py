@@ -13,7 +13,7 @@ from murmura.node.amendments.spreading.service import Amendments
 from murmura.node.host.logs import DISPLAY
 from murmura.node.participation.participation import Participation
 from murmura.node.training.service import TrainingService
-from murmura.protocols.completion import SERVICE, Barriers, Report, report_untrusted
+from murmura.protocols.completion import REQUEST, SERVICE, Barriers, Report, report_untrusted
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.ids import PeerID
 from murmura.protocols.lifecycle import LifecycleState
@@ -42,6 +42,8 @@ class Completion:
         machine = self._machine = participation.machine
         self._participation = participation
         self._is_collecting = False
+        self._collected = ""
+        """The hash of the model that was collected last."""
         self._reports: dict[PeerID, Report] = {}
         self._barriers = self._new_barriers()
         self._endpoints = Endpoints(
@@ -74,6 +76,20 @@ class Completion:
         amendments = self._machine.services.find(Amendments)
         return amendments is not None and bool(amendments.status()["pending"])
 
+    @property
+    def final_sha256(self) -> str:
+        training = self._machine.services.find(TrainingService)
+        return training.final_sha256 if training else ""
+
+    async def wait_for_other_result(self) -> None:
+        """After `wait`, return once this node has adopted another final model."""
+        while not self._has_other_result:  # noqa: ASYNC110 - polls
+            await trio.sleep(_POLL_S)
+
+    @property
+    def _has_other_result(self) -> bool:
+        return len({self._collected, self.final_sha256} - {""}) > 1
+
     async def wait(self, collect: Callable[[], Awaitable[None]] | None = None) -> None:
         """Return once the run is over, and connected members have had time to get its result.
 
@@ -92,10 +108,12 @@ class Completion:
         self._barriers = self._new_barriers()
         if not await self._until(self._barriers.may_collect):
             return False
+        before = self.final_sha256
         if collect is not None:
             await collect()
+        self._collected = before or self.final_sha256
         self._is_collecting = False
-        return await self._until(self._barriers.may_leave)
+        return await self._until(self._barriers.may_leave) and not self._has_other_result
 
     async def _until(self, is_open: Callable[[float, Report, dict[PeerID, Report]], bool]) -> bool:
         has_told = False
@@ -141,10 +159,14 @@ class Completion:
             finished=self.is_finished,
             working=is_active and (is_training or is_replicating),
             collecting=is_active and self._is_collecting,
+            final=self.final_sha256,
         )
 
     async def _answer(self, incoming: Incoming) -> Answer:
-        return Answer(encode(self._report()))
+        report = encode(self._report())
+        if incoming.message != REQUEST:
+            del report["final"]
+        return Answer(report)
 
     async def _ask_members(self) -> None:
         """A member that is connected but silent keeps its last report."""
@@ -158,7 +180,7 @@ class Completion:
     async def _ask(self, peer: PeerID) -> None:
         caller = self._participation.caller
         with suppress(*CALL_FAILURES):
-            answer = await caller.call(peer, SERVICE, {}, deadline_s=_CALL_S)
+            answer = await caller.call(peer, SERVICE, REQUEST, deadline_s=_CALL_S)
             self._reports[peer] = report_untrusted(answer.message)
             return
         with suppress(*CALL_FAILURES):  # an earlier release tells only its step

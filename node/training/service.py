@@ -393,6 +393,10 @@ class TrainingService:
         """Announce `collect`, so that the final model at this path counts as stored."""
         self._ending.destination = path
 
+    @property
+    def final_sha256(self) -> str:
+        return self._ending.sha256
+
     async def collect(self, path: Path) -> list[str]:
         """Write the final model unless it is there already, and return warnings. Raises NodeError."""
         self.expect_result(path)

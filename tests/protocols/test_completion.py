@@ -48,3 +48,10 @@ def test_a_node_that_does_not_train_stays_for_the_last_trainer():
     assert not barriers.may_collect(1, IDLE, {A: DONE, B: WORKING})
     assert not barriers.may_collect(1000, IDLE, {A: DONE, B: WORKING})
     assert barriers.may_collect(1001, IDLE, {A: DONE, B: DONE})
+
+
+def test_members_with_different_final_models_wait_until_they_agree():
+    ours, theirs = (replace(DONE, final=letter * 64) for letter in "ab")
+    barriers = Barriers(60, trains=True)
+    assert not barriers.may_collect(0, ours, {A: theirs})
+    assert barriers.may_collect(1, theirs, {A: theirs, B: DONE})
