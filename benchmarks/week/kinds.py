@@ -15,7 +15,7 @@ from benchmarks.week.world.world import World
 from tests.swarm.export.gguf.exports import write_mixture
 from tests.swarm.huggingface.families import write_family
 
-_CORPUS_TOKENS: Final = 12_000
+_CORPUS_TOKENS: Final = 18_000
 _FAR_DELAY_S: Final = 1.0
 """Averaging over such a link costs more than it saves, so the planner uses standby."""
 
@@ -73,6 +73,8 @@ def _whole_model_kinds(mode: str) -> dict[str, Kind]:
 _BYTE_MODEL: Final[dict[str, object]] = {"model.layers": 1, "model.width": 16}
 _COLLECTIVE: Final = _whole_model_kinds("collective")
 _SHARED: Final = _COLLECTIVE["collective"]
+_LONGER: Final = replace(_SHARED, layer_s=0.4).with_keys(_steps(112))
+"""In a shorter run, the planner leaves most of the work to one machine."""
 _SHARDED: Final = _COLLECTIVE["collective, shards"]
 _PIPELINE: Final = Kind(
     mode="pipeline",
@@ -90,12 +92,14 @@ _MIXTURE: Final = Kind(
 )
 KINDS: Final = {
     **_COLLECTIVE,
+    "collective": _LONGER,
+    "collective, shards": replace(_SHARDED, layer_s=0.4).with_keys(_steps(112)),
     "collective, standby": replace(_SHARED, has_far_members=True),
-    "collective, reserve": _SHARED.with_keys({"collective.group_max": 2}),
+    "collective, reserve": _LONGER.with_keys({"collective.group_max": 2}),
     "collective, seats": replace(
         _SHARED.with_keys({"collective.group_max": 3, **_steps(128)}), speeds=(1, 1, 1, 2.5)
     ),
-    "collective, lion": _SHARED.with_keys(
+    "collective, lion": _LONGER.with_keys(
         {"collective.method": '"lion"', "collective.aggregate": '"mean"'}
     ),
     "collective, fragments": replace(_SHARED, layer_s=0.25).with_keys(

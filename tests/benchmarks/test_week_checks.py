@@ -32,6 +32,10 @@ async def forever(*_, **__):
     await trio.sleep_forever()
 
 
+async def hang_after_a_minute(peer, job, *arguments):
+    await (forever if trio.current_time() > 60 else job)(*arguments)
+
+
 def refuse(*_, **__):
     raise NodeError("injected")
 
@@ -60,8 +64,8 @@ BUGS = {
     "models_differing": (GOSSIP, {"swarm.export.writing.write_tensors": drifting_exports(0)}),
     "false_health_reports": (GOSSIP, {"protocols.health.Health.problem": lambda *_: "injected"}),
     "silent_stalls": (
-        during("kill_all", "evening"),
-        {"swarm.whole_model.peer.WholeModelPeer._run_job": forever},
+        during("stop", "stop", Plan("gossip", "guests"), lasts_s=60),
+        {"swarm.whole_model.peer.WholeModelPeer._run_job": hang_after_a_minute},
     ),
     "damaged_results": (
         dataclasses.replace(GOSSIP, after_the_end=(Pair("stop", "return"),)),

@@ -16,6 +16,8 @@ class RoutedExperts:
     def __init__(self, group: Group) -> None:
         self.withdrawn: dict[PeerID, bool | None] = {}
         """Each author's last decision. None if its command has failed, or no disk may have it."""
+        self.banned: set[PeerID] = set()
+        """Those whom the owner has ever banned, which deletes their experts."""
         self._group = group
         self._held: dict[Node, set[PeerID]] = {}
         self._editions: dict[str, int] = {}
@@ -35,7 +37,7 @@ class RoutedExperts:
         group = self._group
         for node, run in self._online().items():
             held = routed_experts(node, run, aside=True)
-            if self._held.get(node, set()) - held.keys() - self.withdrawn.keys():
+            if self._held.get(node, set()).difference(held, self.withdrawn, self.banned):
                 group.findings.fail("silent_losses", f"{node} has deleted an expert")
             self._held[node] = set(held)
             own = held.get(node.peer_id)

@@ -46,6 +46,8 @@ async def exclude(line: str, undo: str, scene: Scene) -> None:
     group = scene.group
     with scene.operating([group.owner]) as owner:
         peer = scene.pick(node for node in group.online() if node is not owner).peer_id
+        if line == "amend --ban":
+            scene.observer.routed.banned.add(peer)
         if await scene.command(owner, f"{line} {peer}"):
             group.to_undo.append((owner, f"{undo} {peer}"))
 
