@@ -64,7 +64,7 @@ BUGS = {
     "models_differing": (GOSSIP, {"swarm.export.writing.write_tensors": drifting_exports(0)}),
     "false_health_reports": (GOSSIP, {"protocols.health.Health.problem": lambda *_: "injected"}),
     "silent_stalls": (
-        during("stop", "stop", Plan("gossip", "guests"), lasts_s=60),
+        during("kill_all", "evening"),
         {"swarm.whole_model.peer.WholeModelPeer._run_job": hang_after_a_minute},
     ),
     "damaged_results": (
