@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from murmura.node.amendments.discarded import discarded_notice
 from murmura.node.errors import ControlError, NodeError
 from murmura.node.export.options import (
     NEWEST_IS_BEST,
@@ -41,6 +40,7 @@ from murmura.node.run.forecast import (
     room_for_activations,
 )
 from murmura.node.services import Generating
+from murmura.node.stored.discarded import discarded_notice
 from murmura.node.training.ending import Ending
 from murmura.node.training.mode_duty import DutyService
 from murmura.protocols.divergence import HALTED

@@ -17,6 +17,7 @@ from murmura.node.training.service import FINAL_EVALUATION
 from murmura.protocols.divergence import HALTED
 from murmura.swarm.mode import Progress
 from tests.node.nodes import invite_of
+from tests.node.test_collective import finished, until
 from tests.node.test_final_model import finish, finished, play, start, until, write_run
 
 pytestmark = pytest.mark.slow
@@ -129,7 +130,7 @@ def test_a_node_that_will_have_no_model_is_refused_before_training(tmp_path):
 
 
 def test_a_job_neither_exports_nor_exits_while_a_run_is_queued(tmp_path, monkeypatch):
-    write_run(tmp_path, "collective", nodes=2)
+    write_run(tmp_path, "collective")
     path = tmp_path / "model"
     job = Job(export=path, exits=True)
     queue = []
@@ -137,11 +138,13 @@ def test_a_job_neither_exports_nor_exits_while_a_run_is_queued(tmp_path, monkeyp
     async def script(world):
         node, service = await start(world, "one")
         world.nursery.start_soon(node.machine.services.keep_running, Completion(node))
-        world.nursery.start_soon(job.run, node, lambda: bool(queue))
-        await trio.sleep(5)
-        queue.append("second")
-        await trio.sleep(2)
-        monkeypatch.setattr(service._mode, "progress", lambda: Progress(finished=True))
+        await until(service, finished)
+        with monkeypatch.context() as patch:
+            patch.setattr(service._mode, "progress", lambda: Progress(finished=False))
+            world.nursery.start_soon(job.run, node, lambda: bool(queue))
+            await trio.sleep(5)
+            queue.append("second")
+            await trio.sleep(2)
         await trio.sleep(30)
         assert node.machine.lifecycle.takes_work
         assert not path.exists()
