@@ -288,4 +288,9 @@ class TrunkTraining:
         gossip = self.gossip
         local = self.local.progress(gossip.divergence if gossip else None, finished=self.finished)
         warnings = (*local.warnings, *(gossip.warnings if gossip else ()))
-        return dataclasses.replace(local, step=self.step, warnings=warnings)
+        return dataclasses.replace(
+            local,
+            step=self.step,
+            samples_trained=self.local.recent.samples_trained,
+            warnings=warnings,
+        )

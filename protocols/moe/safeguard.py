@@ -12,6 +12,7 @@ It waits until a holder returns, or an operator gives the expert up.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
@@ -22,6 +23,8 @@ from murmura.protocols.moe.evidence import ASKED_MAX, Choice, Memory
 from murmura.protocols.moe.messages import SnapshotOffer
 from murmura.protocols.moe.uid import ExpertUID
 
+RECONNECT_S: Final = 15.0
+"""After an outage, the first member to answer may be seconds ahead of the expert's host."""
 ASK_AGAIN_S: Final = 3.0
 """Interval between queries for an awaited expert. Other orphans get its slot meanwhile."""
 
@@ -36,6 +39,7 @@ class Safeguard:
     final_versions: Mapping[ExpertUID, int] = field(default_factory=dict)
     is_final_unknown: bool = False
     """The run has finished without a record of those, so that any backup may be outdated."""
+    _isolated_s: float = -math.inf
 
     def review(
         self, choice: Choice, event: OffersFound, memory: Memory, failed: set[PeerID]
@@ -45,6 +49,8 @@ class Safeguard:
         Args:
           failed: hosts whose failure needs no witness: this node, and those that it found false.
         """
+        if _is_isolated(event, memory):
+            self._isolated_s = event.now_s
         if choice == "wait" or not self.is_trained:
             return choice
         if choice == "create":
@@ -52,7 +58,8 @@ class Safeguard:
         else:
             is_certain = memory.is_given_up or memory.last_host in failed
             is_stale = not memory.alive and choice[0].epoch < memory.epoch
-            is_doubtful = is_stale or self.is_final_unknown or _is_isolated(event, memory)
+            was_isolated = event.now_s < self._isolated_s + RECONNECT_S
+            is_doubtful = is_stale or was_isolated or self.is_final_unknown
             is_safe = (is_certain or not is_doubtful) and not self.is_behind_final(
                 event.uid, choice[0]
             )

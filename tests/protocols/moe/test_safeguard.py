@@ -72,6 +72,13 @@ def test_a_node_that_restarts_in_isolation_adopts_nothing_until_a_member_answers
     assert decision(core, (ME, BACKUP), since_s=700).offer == BACKUP
 
 
+def test_after_an_outage_a_host_gets_time_to_reconnect():
+    core = core_of()
+    for now_s, silent, adopts in ((10, (OTHER,), False), (15, (), False), (30, (), True)):
+        core.handle(Tick(now_s))
+        assert bool(core.handle(OffersFound(now_s, UID, ((ME, BACKUP),), silent))) == adopts
+
+
 def test_members_that_stopped_first_wait_for_the_one_that_took_their_experts():
     handed_over = offer(5, generation=FIRST)
     core = core_of(saw_host=False)
