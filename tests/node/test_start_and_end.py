@@ -17,7 +17,6 @@ from murmura.node.training.service import FINAL_EVALUATION
 from murmura.protocols.divergence import HALTED
 from murmura.swarm.mode import Progress
 from tests.node.nodes import invite_of
-from tests.node.test_collective import finished, until
 from tests.node.test_final_model import finish, finished, play, start, until, write_run
 
 pytestmark = pytest.mark.slow
