@@ -565,6 +565,7 @@ class PipelineMode:
                 steps=self._steps_lately,
                 step_s=lambda: self._times.typical_s,
                 forced=lambda: self._stops_waiting,
+                holders=self._holders,
             )
             nursery.start_soon(self._copying.run)
 

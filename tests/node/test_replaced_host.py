@@ -231,7 +231,7 @@ def test_after_all_have_stopped_the_run_resumes_without_one(cluster, third):
     assert cluster.difference_to_one_process(third) < 1e-4
 
 
-def test_before_the_first_copy_the_run_returns_to_its_start(cluster, monkeypatch):
+def test_before_the_first_copy_only_an_operator_returns_the_run_to_its_start(cluster, monkeypatch):
     cluster.write_run(stages=3)
     monkeypatch.setattr(rounds.Rounds, "look", lambda *_: None)
 
@@ -239,6 +239,10 @@ def test_before_the_first_copy_the_run_returns_to_its_start(cluster, monkeypatch
         survivor, _, lost = await cluster.begin("abc", copies=False)
         cluster.crash(lost)
         await cluster.start("d")
+        await survivor.until(lambda status: "no copy is complete" in str(status["waiting_for"]))
+        await trio.sleep(150)
+        assert lost.node.peer_id.short in survivor.status()["waiting_for"]
+        assert "5 steps" in (await survivor.command("stop_waiting"))["lost"]
         await cluster.train_to(STEPS)
         assert "went back 5 steps" in survivor.status()["warnings"][0]
 

@@ -33,6 +33,8 @@ class Situation:
     leaving: bool = False
     departing: bool = False
     """It still takes part, but leaves for good once it is no longer the last holder of anything."""
+    awaits_holder: bool = False
+    """The last holders of some stage are all away, and may have it on their disks."""
     step_s: float = 0.0
     """The duration of a step; 0 if it is unknown."""
     link_bytes_per_s: float = ASSUMED_BYTES_PER_S

@@ -2,6 +2,7 @@
 
 It waits as long as redoing the steps since the copy would take. That costs at most twice as much as
 the best choice in hindsight (the ski rental problem). The return itself is an ordinary rollback.
+Without a complete copy, all training would be lost, so it waits for the host or for an operator.
 """
 
 from __future__ import annotations
@@ -18,11 +19,13 @@ class Waiting:
         """The step to which it would return: the first one, until a round is complete."""
         self.is_replaced = False
         """Every stage has a member that is ready to resume from that step."""
+        self.needs_operator = False
+        """Time alone does not end the wait."""
         self._since_s: float | None = None
 
     @property
     def is_over(self) -> bool:
-        return self.remaining_s == 0 and self.is_replaced
+        return self.remaining_s == 0 and self.is_replaced and not self.needs_operator
 
     def look(self, now_s: float, holdings: Holdings) -> None:
         settings = holdings.settings
@@ -36,8 +39,10 @@ class Waiting:
         self.is_replaced = all(self._is_ready(holdings, s) for s in range(settings.stages))
         redo_s = (situation.record.step - self.step) * (situation.step_s or settings.reduce_s)
         patience_s = max(redo_s, LOST_SILENCES * settings.silence_s)
+        self.needs_operator = situation.awaits_holder and holdings.available is None
         if any(inventory.forced for inventory in holdings.inventories.values()):
             patience_s = 0.0
+            self.needs_operator = False
         self.remaining_s = max(0.0, self._since_s + patience_s - now_s)
 
     def _is_ready(self, holdings: Holdings, stage: int) -> bool:

@@ -33,6 +33,7 @@ from murmura.protocols.pipeline.copies.messages import (
     decode_copy_message_untrusted,
     encode_copy_message,
 )
+from murmura.protocols.pipeline.holders import Holders
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming, Refusal
 from murmura.swarm.calls.endpoints import SHORT, Endpoint
@@ -78,6 +79,7 @@ class Copying:
         steps: Mapping[int, Record],
         step_s: Callable[[], float],
         forced: Callable[[], bool],
+        holders: Holders | None = None,
     ) -> None:
         self.core: Copies | None = None
         """None until this node is a member."""
@@ -93,6 +95,7 @@ class Copying:
         self._steps = steps
         self._step_s = step_s
         self._forced = forced
+        self._holders = holders or Holders(0)
         self._store = CopyStore(context.folder, context.run.run_id)
         self._downloads = Downloads(context, resources, self._store)
         self._weights = BaseWeights(context, ended=peer.state.report_serving)
@@ -200,10 +203,11 @@ class Copying:
             self._weights.stages.add(ledger.member.stage)
         vectors = 1 + optimizer_vectors(self._context.run.optimizer)
         earlier_s = (stored.certificate.step_s for stored in self.held.values())
+        silent = frozenset(ledger.silent(trio.current_time()))
         return Situation(
             record=ledger.record,
             leader=ledger.leader_peer or ledger.record.lead,
-            silent=frozenset(ledger.silent(trio.current_time())),
+            silent=silent,
             built=ledger.member.stage if is_built else None,
             synced=ledger.synced,
             state=self._steps.get(hosted.version) if hosted is not None else None,
@@ -211,6 +215,7 @@ class Copying:
             weights=tuple(sorted(self._weights.stages)),
             fetches_weights=self._weights.is_advancing,
             leaving=self._peer.draining,
+            awaits_holder=bool(self._holders.lost(ledger.view, silent)),
             departing=self.departing,
             step_s=self._step_s() or min(filter(None, earlier_s), default=0.0),
             link_bytes_per_s=self.uploads.pacer.bytes_per_s,

@@ -51,7 +51,9 @@ def copies_status(
                 {"stage": stage, "peer_id": min(map(str, holders.of(stage)), default=None)}
                 for stage in holdings.lost
             ],
-            "wait_seconds": None if core.wait_s is None else round(core.wait_s),
+            "wait_seconds": None
+            if core.wait_s is None or core.waiting.needs_operator
+            else round(core.wait_s),
             "only_here": copying.remaining,
             "handover": core.handover and _handover_row(copying, core, core.handover),
         },
@@ -62,6 +64,10 @@ def outlook(core: Copies) -> str:
     """Say how a run that lacks a stage will continue."""
     if core.wait_s is None:
         return "members have its last state, so a replacement loses no step"
+    if core.waiting.needs_operator:
+        return (
+            f"no copy is complete, so `murmura resume --force` would lose {cost_of_forcing(core)}"
+        )
     when = f"in {duration(core.wait_s)} " if core.wait_s >= 1 else ""
     condition = "" if core.waiting.is_replaced else ", if a replacement is ready"
     return f"{when}the run returns to step {core.waiting.step:,}{condition}"
