@@ -97,7 +97,7 @@ def test_two_members_leave_full_machines_and_nothing_is_lost(at_once):
         shutil.rmtree(node.state_dir)
 
     async def scenario(world):
-        run, (a, b, c) = await start(world, FULL.with_keys(SHORT))
+        run, (a, b, c) = await start(world, FULL.with_keys(SHORT | NO_BACKUPS))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(leave, b)
             await world.until(lambda: at_once or not b.is_running)
