@@ -277,6 +277,7 @@ class Outcome:
                 is_stored = await self.leaving.accept(peer, offer)
                 if is_stored and is_last and offer.host == peer:
                     self.missing.host_left(offer)
+                    await self.missing.publish()
                 return Deposited(is_stored)
             case _:
                 raise RemoteProtocolError(f"{type(request).__name__} is not a request")

@@ -41,7 +41,7 @@ UNSEALED: Final = "the members have not yet agreed on the run's result"
 _EARLIER: Final = "this model is from before the last amendment"
 _MIXED: Final = (
     "some experts may be from older backups; for their last states, export while all hosts run, or"
-    " stop them and name their state directories with --also DIR"
+    " stop them and use `murmura export PATH --also DIR`"
 )
 INVENTORY: Final = "inventory.msgpack"
 """Among the checkpoints, so that it is deleted and put aside with them."""

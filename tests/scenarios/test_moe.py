@@ -108,7 +108,7 @@ def test_two_members_leave_full_machines_and_nothing_is_lost(at_once):
         for node in nodes[1:]:
             await run.join(node, a)
         await finish(world, *nodes)
-        assert [(section(node)["experts_lost"], warnings(node)) for node in nodes] == [(0, "")] * 3
+        assert [(section(n)["experts_created"], warnings(n)) for n in nodes] == [(0, "")] * 3
 
     play(scenario)
 
