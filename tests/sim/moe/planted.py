@@ -319,7 +319,7 @@ SUITE: Final = (
     Planted("a replica that is gone is named for ever", ReplicasFollow, ((replicas, "LOST_S", 1e9),), first_seed=115),
     Planted("hosting does not go before", ReplicasAreFew, ((Replicas, "_make_room", _keeps_all),), first_seed=8),
     Planted("who comes back leaves nothing to others", LeftToItsHost, ((returning, "RETURN_S", 0.0),)),
-    Planted("what goes on elsewhere is taken back", TakesBackTheNewest, ((Returning, "is_ours_still", _takes_it_anyway), _NO_LEAD), first_seed=27),
+    Planted("what goes on elsewhere is taken back", TakesBackTheNewest, ((Returning, "is_ours_still", _takes_it_anyway), _NO_LEAD, _NO_CONTEST), first_seed=1274),
     Planted("what was handed over is taken back", TakesBackTheNewest, ((Returning, "restore", _takes_all_back),)),
     Planted("a record of who died as well is believed", GoesOnWhereItWas, ((Returning, "restore", _believes_records), _NO_LEAD, _NO_SAFEGUARD, _NO_CONTEST), first_seed=178),
     Planted("who has taken an expert over is not remembered", TakesBackTheNewest, ((Placement, "_handed_over", _forgets_successors),), first_seed=30),
