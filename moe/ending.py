@@ -131,7 +131,8 @@ class Ending:
         own = self._members.own()
         reports = {**self._training.unfinished_neighbours(), **self._members.reports}
         now_s = trio.current_time()
-        return self.agreement.decide(now_s, own, reports, can_seal=can_seal)
+        refused = set(filter(self._training.refuses, reports))
+        return self.agreement.decide(now_s, own, reports, can_seal=can_seal, refused=refused)
 
     async def _seal(self) -> FinalModel | None:
         keeps = await self.parts.has_room(len(self._uids))

@@ -5,18 +5,19 @@ If it fails, the next one has its turn. The others take that model on these term
 
 | This node | The model must |
 |---|---|
-| has finished its trunk | exist, once nobody trains: members that return late must not seal a second one |
+| has finished its trunk | come from a member that it has not refused, once nobody trains |
 | has no final model | be that of most other trainers, who outnumber those that still train |
 | has another one | be that of most members, this node included |
 
-So a single false member can neither end the training of two others, nor replace their final model.
+The trunk need not be its own, or members that return late would seal a second model.
+A single false member can neither end the training of two others, nor replace their final model.
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final, Literal
 
 from murmura.protocols.ids import PeerID
@@ -53,19 +54,22 @@ class Agreement:
         members: Mapping[PeerID, Report],
         *,
         can_seal: bool,
+        refused: Collection[PeerID] = (),
     ) -> FinalName | Literal["seal"] | None:
         """Return a model to take from its holders, or whether to seal one.
 
         Args:
           can_seal: every expert has a host, and every member has been asked.
+          refused: members whose trunks were found faulty. Only a majority makes their model count.
         """
         training = self._count_training(now_s, {**members, self._me: own})
         voters = sum(r.step is not None or r.final is not None for r in members.values())
+        sound = {report.final for peer, report in members.items() if peer not in refused}
         for name, holders in self.held(members).most_common():
             if own.final is not None:
                 is_taken = name != own.final and 2 * holders > voters + 1
             else:
-                fits = own.is_done and not training
+                fits = own.is_done and not training and name in sound
                 is_taken = fits or self.is_forced or (2 * holders > voters and holders > training)
             if is_taken:
                 return name

@@ -41,6 +41,12 @@ def test_members_that_finish_late_take_the_model_instead_of_sealing_a_second():
     assert decisions(DONE, holding(THEIRS), DONE) == [THEIRS, THEIRS]
 
 
+def test_a_member_with_a_faulty_trunk_does_not_decide_the_model():
+    agreement = Agreement(ME, steps=9, turn_s=TURN_S)
+    members = {NEXT: holding(THEIRS), OTHER: DONE}
+    assert agreement.decide(0, DONE, members, can_seal=True, refused={NEXT}) == "seal"
+
+
 def test_a_node_that_only_hosts_takes_the_model_of_its_trainer():
     assert decisions(Report(), holding(THEIRS), Report())[0] == THEIRS
 
