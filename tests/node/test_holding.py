@@ -15,7 +15,7 @@ from tests.protocols.test_amendments import EMPTY, OWNER, STRANGER, amended
 def holds_after_call(*, key=OWNER, sender=OWNER, chain=EMPTY):
     holds = []
     training = SimpleNamespace(recutter=lambda: SimpleNamespace(hold=holds.append))
-    holding = Holding(SimpleNamespace(training=training), None, lambda: chain)
+    holding = Holding(SimpleNamespace(training=training), None, lambda: chain, None)
     hold = Hold(key.sign(permit_statement(EMPTY, OWNER.peer_id)), 30.0)
     trio.run(holding.answer, SimpleNamespace(peer=sender.peer_id, message=encode(hold)))
     return holds

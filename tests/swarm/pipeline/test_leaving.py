@@ -12,7 +12,9 @@ from murmura.swarm.pipeline.leaving import _copied
 def test_a_missed_handover_is_a_warning_except_in_a_recut(caplog, is_recut):
     ledger = SimpleNamespace(held=is_recut, tally=SimpleNamespace(step=8))
     core = SimpleNamespace(handover=None, holdings=SimpleNamespace(staying=["other"]))
-    assert not _copied(SimpleNamespace(ledger=ledger), SimpleNamespace(core=core), 0).holders
+    assert not _copied(
+        SimpleNamespace(ledger=ledger), SimpleNamespace(core=core, remaining=[]), 0
+    ).holders
     assert ("murmura leave" in caplog.text) != is_recut
 
 
