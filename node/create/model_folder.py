@@ -35,6 +35,7 @@ from murmura.swarm.huggingface.loss import check_loss_in_pipeline, router_loss_w
 from murmura.swarm.huggingface.mixture import configured_balance, mixture_of
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.model_files.config import open_config
+from murmura.swarm.model_files.extra import needs_extra, quietly
 from murmura.swarm.model_files.folder import GGUF_SUFFIX, is_partial, weight_files
 from murmura.swarm.models.cut import cut_for
 
@@ -63,7 +64,8 @@ class ModelFolder:
         self._described = functools.cache(functools.partial(describe, path, files=2))
         if origin is None and is_partial(path):
             raise DataError(f"{path} has only some stages' weights: name a complete model")
-        self.spec, self.has_weights = self._describe(choices)
+        with needs_extra(), quietly():  # the library would advise how to use an encoder
+            self.spec, self.has_weights = self._describe(choices)
         if not choices.size:
             check_causal(path)
         config = self._config

@@ -34,6 +34,8 @@ class Holdings:
     """The step that a member's model must have reached."""
     fixed: list[str] = field(default_factory=list)
     """What no member can take from this node now."""
+    of_mode: list[str] = field(default_factory=list)
+    """What the running mode hands over afterwards, if there is a member to take it."""
 
 
 async def holdings_of(participation: Participation, *, mode_hands_over: bool) -> Holdings:
@@ -52,8 +54,8 @@ async def holdings_of(participation: Participation, *, mode_hands_over: bool) ->
 
     held = Holdings(files=await trio.to_thread.run_sync(_data_files, participation, step))
     base = await trio.to_thread.run_sync(_base_files, participation)
-    if is_divided and not mode_hands_over and (stored.has_weights or (has_stages and base)):
-        held.fixed.append("its parts of the model, which it hands over only while it takes part")
+    if is_divided and (stored.has_weights or (has_stages and base)):
+        (held.of_mode if mode_hands_over else held.fixed).append("its parts of the model")
     if has_stages:
         return held
     held.files |= base

@@ -51,6 +51,8 @@ async def survey(participation: Participation, held: Holdings) -> Findings:
             further = model_holders(participation.run, held.step, members, allows_lag=is_last)
             holders.update(further)
             remaining += [] if further else [f"the model of step {held.step:,}"]
+        if remaining and not members:
+            remaining = [*held.of_mode, *remaining]
         if is_last or not remaining:
             return Findings((*held.fixed, *dict.fromkeys(remaining)), tuple(sorted(holders)))
         await trio.sleep(_POLL_S)

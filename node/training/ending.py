@@ -29,6 +29,7 @@ log = logging.getLogger(__name__)
 REJOIN_S: Final = 20.0
 """A restarted node first looks for members: they may have an amendment, or need its parts."""
 _LOOK_S: Final = 1.0
+_REJOINING: Final = f"the other members of this finished run, for at most {REJOIN_S:.0f} s"
 _COMPLETE: Final = "nothing: the run is complete; `murmura export PATH` writes the model"
 
 
@@ -61,6 +62,8 @@ class Ending:
         self._record: FinalRecord | None = None
         self._has_read = False
         self._has_result = False
+        self._has_looked = False
+        """The time for rejoining has passed, and the disk has been checked for the result."""
         self._updating = trio.Lock()
 
     @property
@@ -78,13 +81,17 @@ class Ending:
                 since_s = trio.current_time()
             elif not self._has_result and trio.current_time() >= since_s + REJOIN_S:
                 self._has_result = await self.is_collected() or await self._identify()
+                self._has_looked = True
                 since_s = trio.current_time()
             await trio.sleep(_LOOK_S)
 
     def annotate(self, live: Progress) -> Progress:
         """Report the run as finished, if this node has its result and only members are missing."""
-        if not (self._has_result and self._lacks_members(live)):
+        if not self._lacks_members(live):
             return live
+        if not self._has_result:  # the mode's own advice would be to give up what it lacks
+            is_rejoining = self.sha256 and live.waiting_for and not self._has_looked
+            return replace(live, waiting_for=_REJOINING) if is_rejoining else live
         steps = self._run.training.steps
         last = self._checkpoints.best.history.latest_at(steps)
         loss = last.loss if last and last.step == steps else live.held_out_loss

@@ -353,7 +353,7 @@ class PipelineMode:
         elif not self._lost_stages:
             raise NotReadyError("the run is not waiting for a member that it can do without")
         self._stops_waiting = True
-        return cost_of_forcing(self._copies) or None
+        return f"this loses {cost}" if (cost := cost_of_forcing(self._copies)) else None
 
     def progress(self) -> Progress:
         peer = self._peer

@@ -181,3 +181,18 @@ def test_a_stopped_node_exports_another_model_than_the_recorded_one_only_by_forc
         await owner.output(f"export {path} --force")
 
     play(scenario)
+
+
+def test_the_last_member_of_a_finished_pipeline_gets_no_harmful_advice():
+    async def scenario(world):
+        owner, _ = await finish_jobs(world, PIPELINE)
+        owner.start("")
+        while not owner.progress.finished:
+            assert "--force" not in (owner.progress.waiting_for or "")
+            await trio.sleep(1)
+        refused = await owner.murmura("leave")
+        assert refused.code == 1
+        assert "its parts of the model" in refused.stderr
+        assert "murmura export" in refused.stderr
+
+    play(scenario)

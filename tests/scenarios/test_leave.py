@@ -26,7 +26,7 @@ def test_the_furthest_model_stays_until_a_member_has_it(mode):
         await world.until(lambda: b.step >= 2)
         await b.output("pause")
         await world.until(lambda: a.progress.finished)
-        assert "only this node has the model of step 64" in await refusal(a)
+        assert f"only this node has the model of step {a.progress.steps}" in await refusal(a)
         await b.output("resume")
         assert json.loads(await a.output("leave --json"))["holders"][0]["name"] == "b"
         await b.kill()

@@ -37,8 +37,13 @@ async def _leave(participation: Participation, params: Params) -> dict[str, Any]
     except LastHolderError as error:
         is_paused = machine.lifecycle.snapshot.state is LifecycleState.PAUSED
         first = "use `murmura resume`" if is_paused else "wait for a member that can store it"
-        hint = f"{first}, and try again; `murmura leave --force` leaves anyway"
-        raise ControlError("not-now", f"the node keeps running: {error}", hint) from error
+        hint = (
+            f"{first}, and try again; or save the model with `murmura export PATH`, and then use"
+            " `murmura leave --force`"
+        )
+        raise ControlError(
+            "not-now", f"the node keeps running: of the connected members, {error}", hint
+        ) from error
     except NotReadyError as error:
         hint = "see `murmura status`, and try again; `murmura stop` stops the node in any case"
         raise ControlError("not-now", f"nothing was handed over: {error}", hint) from error
