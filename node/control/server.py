@@ -33,6 +33,7 @@ from murmura.node.control.messages import (
 from murmura.node.errors import BusyError, ControlError, NodeError, PermissionRefusedError
 from murmura.node.host.paths import make_private_dir
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.swarm.hosting.errors import ClosedError
 from murmura.swarm.system.calls import peer_uid
 
 log = logging.getLogger(__name__)
@@ -196,6 +197,10 @@ class ControlServer:
             failure = ControlFailure(code=error.code, reason=error.reason, hint=error.hint)
         except NodeError as error:
             failure = ControlFailure(code="failed", reason=error.reason, hint=error.hint)
+        except ClosedError:
+            failure = ControlFailure(
+                code="not-now", reason="training has ended meanwhile", hint="try again"
+            )
         except trio.TooSlowError:
             failure = ControlFailure(code="too-slow", reason=f"not done within {HANDLER_S:g} s")
         except Exception:

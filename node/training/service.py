@@ -52,6 +52,7 @@ from murmura.protocols.run.judging import loss_limits, result_problem
 from murmura.protocols.run.traits import Feature
 from murmura.protocols.validation import best_model_warnings
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.errors import ClosedError
 from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.mode import (
     ExportRefusedError,
@@ -479,7 +480,7 @@ class TrainingService:
                 "try again in a moment; if a member has left, restart it, or add"
                 " a copy of that member's state directory with `murmura export PATH --also DIR`",
             ) from error
-        except ExportRefusedError as error:
+        except (ExportRefusedError, ClosedError) as error:  # a pause or a stop ends the mode
             raise ControlError(
                 "not-now",
                 str(error),

@@ -23,6 +23,7 @@ from murmura.swarm.calls.guard import Admission, Guard, MinimumRate, OverBudgetE
 from murmura.swarm.calls.messages import Answer, Incoming, Refusal
 from murmura.swarm.calls.rates import UNLIMITED, Rates
 from murmura.swarm.calls.traffic import Traffic
+from murmura.swarm.hosting.errors import ClosedError
 
 log = logging.getLogger(__name__)
 
@@ -239,6 +240,10 @@ class Service:
         except RemoteProtocolError as error:
             self._guard.fault(incoming.peer, error)
             return ErrorReply(code="bad-request", reason=error.reason[:500])
+        except ClosedError:
+            return ErrorReply(
+                code="busy", reason="this node has stopped computing", retry_after_s=1.0
+            )
         except trio.TooSlowError:
             log.error("request took too long: peer=%s service=%s", incoming.peer, self._name)
             return ErrorReply(code="failed", reason="this node took too long")

@@ -30,7 +30,10 @@ def test_the_furthest_model_stays_until_a_member_has_it(mode):
         await b.output("resume")
         assert json.loads(await a.output("leave --json"))["holders"][0]["name"] == "b"
         await b.kill()
-        assert json.loads(await b.output("export model --json"))["step"] == 64
+        assert (
+            json.loads(await b.output("export model --json"))["step"]
+            == KINDS[mode].keys["training.steps"]
+        )
 
     play(scenario)
 

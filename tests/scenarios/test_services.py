@@ -33,3 +33,23 @@ def test_a_run_finishes_after_each_service_has_crashed(mode):
         assert not world.errors
 
     play(scenario)
+
+
+def test_an_export_uses_the_disk_if_training_ends_meanwhile():
+    async def scenario(world):
+        (node,) = await Run(world, KINDS["gossip"]).start(a="--checkpoint-every-steps 1")
+        await world.until(lambda: node.step >= 10)
+        compute = node.participation.training._resources.compute
+
+        async def slow_export(path, options):
+            node.crash("gossip")
+            await trio.sleep(10)
+            return await compute.run_own(dict)
+
+        node.mode.export = slow_export
+        command = await node.murmura("export model")
+        assert command.code == 0
+        assert "from the stored checkpoints" in command.stderr
+        assert not world.errors
+
+    play(scenario)
