@@ -23,7 +23,7 @@ from murmura.swarm.calls.guard import Admission, Guard, MinimumRate, OverBudgetE
 from murmura.swarm.calls.messages import Answer, Incoming, Refusal
 from murmura.swarm.calls.rates import UNLIMITED, Rates
 from murmura.swarm.calls.traffic import Traffic
-from murmura.swarm.hosting.errors import ClosedError
+from murmura.swarm.hosting.errors import ClosedError, is_device_fault
 
 log = logging.getLogger(__name__)
 
@@ -247,8 +247,11 @@ class Service:
         except trio.TooSlowError:
             log.error("request took too long: peer=%s service=%s", incoming.peer, self._name)
             return ErrorReply(code="failed", reason="this node took too long")
-        except Exception:
-            log.exception("request failed: peer=%s service=%s", incoming.peer, self._name)
+        except Exception as error:
+            if is_device_fault(error):  # no bug: the node's GPU watch recovers from it
+                log.error("the GPU failed in a request: service=%s reason=%s", self._name, error)
+            else:
+                log.exception("request failed: peer=%s service=%s", incoming.peer, self._name)
             return ErrorReply(code="failed", reason="this node failed; its log says why")
 
     async def _send_reply(

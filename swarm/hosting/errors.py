@@ -38,3 +38,8 @@ class StepInterruptedError(ClosedError):
 
 class DeviceError(Exception):
     """The device that was asked for is missing or does not work."""
+
+
+def is_device_fault(error: BaseException) -> bool:
+    """Tell whether this is a `torch.AcceleratorError`, without loading torch."""
+    return type(error).__name__ == "AcceleratorError"

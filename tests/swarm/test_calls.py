@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 import pytest
+import torch
 import trio
 
 from murmura.protocols.errors import RemoteProtocolError
@@ -163,6 +164,25 @@ def test_a_bug_in_the_service_is_its_own_fault_and_it_lives_on() -> None:
             assert pair.guard.faults() == {}
 
     run(main)
+
+
+@pytest.mark.parametrize(
+    ("kind", "is_bug"), [(RuntimeError, True), (torch.AcceleratorError, False)]
+)
+def test_a_gpu_fault_fails_the_call_and_only_a_bug_logs_a_traceback(caplog, kind, is_bug) -> None:
+    async def answer(incoming: Incoming) -> Answer:
+        raise kind("launch failure")
+
+    async def main() -> None:
+        async with two_nodes() as pair:
+            await pair.serve(answer)
+            with pytest.raises(CallError) as caught:
+                await pair.call()
+            assert caught.value.code == "failed"
+
+    run(main)
+    assert "launch failure" in caplog.text
+    assert ("Traceback" in caplog.text) == is_bug
 
 
 def test_an_answer_that_takes_too_long_is_given_up() -> None:
