@@ -142,9 +142,10 @@ class Ending:
             for uid in self._uids:
                 version, state = await self._live.state(uid)
                 versions.append(version)
-                hashes.append(await trio.to_thread.run_sync(hash_of, parameters_of(state)))
+                parameters = parameters_of(state)
+                hashes.append(await trio.to_thread.run_sync(hash_of, parameters))
                 if keeps:
-                    await self.parts.write(hashes[-1], parameters_of(state))
+                    await self.parts.write(hashes[-1], parameters)
             trunks, mean = await self._mean_trunk()
         except ExportRefusedError as error:
             log.info("the final model is not gathered yet: %s", error)

@@ -89,5 +89,9 @@ def _working(own: Report, members: Mapping[PeerID, Report]) -> frozenset[PeerID]
 
 def _differs(own: Report, other: Report) -> bool:
     """If so, one of the two is about to apply an amendment, or to adopt the other's model."""
-    has_other_model = len({own.final, other.final} - {""}) > 1
-    return other.finished and (other.phase != own.phase or has_other_model)
+    return other.finished and (other.phase != own.phase or models_differ(own.final, other.final))
+
+
+def models_differ(one: str, other: str) -> bool:
+    """Compare the hashes of two final models. An empty one is unknown, and differs from none."""
+    return bool(one and other) and one != other

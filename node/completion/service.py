@@ -13,7 +13,14 @@ from murmura.node.amendments.spreading.service import Amendments
 from murmura.node.host.logs import DISPLAY
 from murmura.node.participation.participation import Participation
 from murmura.node.training.service import TrainingService
-from murmura.protocols.completion import REQUEST, SERVICE, Barriers, Report, report_untrusted
+from murmura.protocols.completion import (
+    REQUEST,
+    SERVICE,
+    Barriers,
+    Report,
+    models_differ,
+    report_untrusted,
+)
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.ids import PeerID
 from murmura.protocols.lifecycle import LifecycleState
@@ -88,7 +95,7 @@ class Completion:
 
     @property
     def _has_other_result(self) -> bool:
-        return len({self._collected, self.final_sha256} - {""}) > 1
+        return models_differ(self._collected, self.final_sha256)
 
     async def wait(self, collect: Callable[[], Awaitable[None]] | None = None) -> None:
         """Return once the run is over, and connected members have had time to get its result.

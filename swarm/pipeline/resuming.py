@@ -20,7 +20,8 @@ from murmura.swarm.pipeline.recovery.restarting import FromDisk, offer_of, read_
 from murmura.swarm.pipeline.stage.parts import part_name
 from murmura.swarm.state.checkpoint import Checkpoint
 from murmura.swarm.state.copy_files import is_compact
-from murmura.swarm.state.inventory import StoredRun, inventory_of
+from murmura.swarm.state.final import read_final
+from murmura.swarm.state.inventory import inventory_of
 
 
 class Resuming:
@@ -78,7 +79,8 @@ class Resuming:
         read = functools.partial(read_disk, me=context.me)
         run = RunID(context.run.origin.digest)
         found = await trio.to_thread.run_sync(read, context.folder, journal, run, verified)
-        if found is not None and (await self._inventory()).final is not None:
+        final = await trio.to_thread.run_sync(read_final, context.folder, context.run)
+        if found is not None and final is not None:
             disk = dataclasses.replace(found.disk, has_finished=True)
             found = dataclasses.replace(found, disk=disk)
         if found is None or self.stage is None:
@@ -97,10 +99,7 @@ class Resuming:
         context = self._context
         if not (self._spec.copies and context.checkpoints.enabled):
             return []
-        return (await self._inventory()).copies
-
-    async def _inventory(self) -> StoredRun:
-        return await trio.to_thread.run_sync(inventory_of, self._context.folder, self._context.run)
+        return (await trio.to_thread.run_sync(inventory_of, context.folder, context.run)).copies
 
     async def _load(self, checkpoint: Checkpoint) -> Mapping[str, Tensor] | None:
         if (tensors := await self._context.checkpoints.load(checkpoint, None)) is None:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from murmura.protocols.run.files import NamedFile, list_of
-from murmura.protocols.shown import counted, shown
+from murmura.protocols.shown import counted, listed, shown
 
 _BYTES: Final = 8
 _NAMED_MAX: Final = 3
@@ -32,10 +32,9 @@ def difference(copy: Sequence[NamedFile], sha256: str, untrusted: bytes) -> str:
     wrong = [shard.name for shard in copy if _fingerprint(shard, sha256) not in known]
     findings = []
     if wrong:
-        names = ", ".join(map(shown, wrong[:_NAMED_MAX]))
-        more = f" and {len(wrong) - _NAMED_MAX:,} more" if len(wrong) > _NAMED_MAX else ""
+        names = listed([shown(name) for name in wrong], _NAMED_MAX)
         verb = "is" if len(wrong) == 1 else "are"
-        findings.append(f"{names}{more} {verb} damaged, renamed or not part of the corpus")
+        findings.append(f"{names} {verb} damaged, renamed or not part of the corpus")
     if len(known) > len(copy):
         findings.append(f"the copy lacks {counted(len(known) - len(copy), 'shard')}")
     return ", and ".join(findings)

@@ -20,8 +20,8 @@ from murmura.protocols.validation import Validation
 from murmura.swarm.pipeline.copies.compact import expand, is_state_of
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_record
 from murmura.swarm.pipeline.stage.parts import part_name
-from murmura.swarm.state.best_files import BestPart
-from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError
+from murmura.swarm.state.best_files import BestPart, scan_best
+from murmura.swarm.state.checkpoint import FOLDER, Checkpoint, CheckpointRefusedError
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint
 from murmura.swarm.state.copy_files import is_compact
 from murmura.swarm.state.inventory import inventory_of
@@ -86,7 +86,7 @@ def portable_model_untrusted(
 
 def best_stored(folder: Path, run: RunSpec, known: Validation) -> Validation:
     """Return `known`, unless the run's directory has a better model, from before this node joined."""
-    stages = Counter(part.validation for part in inventory_of(folder, run).best)
+    stages = Counter(part.validation for part in scan_best(folder / FOLDER, run.run_id)[0])
     whole = (found for found, count in stages.items() if count == pipeline_of(run).stages)
     return min((known, *whole), key=lambda validation: validation.loss)
 
@@ -95,7 +95,7 @@ def stored_best_stage(
     folder: Path, run: RunSpec, stage: int, best: Validation
 ) -> dict[str, Tensor] | None:
     """Return a stage's parameters in an evaluated model, if the run's directory has them."""
-    checkpoint = inventory_of(folder, run).best.get(BestPart(part_name(stage), best))
+    checkpoint = scan_best(folder / FOLDER, run.run_id)[0].get(BestPart(part_name(stage), best))
     return _first_intact(run, [checkpoint] if checkpoint else [], stage, best.step)
 
 
