@@ -22,7 +22,7 @@ from murmura.protocols.moe.layer_calls import BackwardPass, LayerCall, Microbatc
 from murmura.swarm.hosting.errors import NonFiniteError, StepInterruptedError
 from murmura.swarm.hosting.finite import largest_of
 from murmura.swarm.hosting.module import GRADIENT_MAX
-from murmura.swarm.hosting.progress import advance, check_interrupt
+from murmura.swarm.hosting.progress import advance, check_interrupt, mark_waiting
 
 _RETRY_S: Final = 0.2
 
@@ -90,11 +90,11 @@ class LayerClient:
         while True:
             shares = list(self._divide(work, pending))
             self._bridge.call(self._calls.run, [exchange for _, exchange in shares])
-            advance()
             for index, exchange in shares:
                 if exchange.error is not None:
                     raise exchange.error
                 if exchange.result is not None:
+                    advance()
                     pending -= set(exchange.call.experts)
                     work.versions.update(zip(exchange.call.experts, exchange.versions, strict=True))
                     yield index, exchange.result
@@ -121,4 +121,5 @@ class LayerClient:
         if self.is_leaving:
             raise StepInterruptedError("interrupted: this node is leaving")
         check_interrupt()
+        mark_waiting()
         self._bridge.call(trio.sleep, _RETRY_S)

@@ -104,6 +104,10 @@ class Activity:
     def advance(self) -> None:
         self._advanced_s = self._clock()
 
+    def mark_waiting(self) -> None:
+        self._position = None
+        self.advance()
+
     def check_interrupt(self) -> None:
         if self._began_s is not None and self.task_seconds >= self.interrupt_after_s:
             self.interrupt_after_s = 0.0  # a retry would only be interrupted again
@@ -134,6 +138,12 @@ def advance() -> None:
     _chunks += 1
     if (activity := _current.activity) is not None:
         activity.advance()
+
+
+def mark_waiting() -> None:
+    """Record that the current task waits for a peer. It has not hung, but it is not computing."""
+    if (activity := _current.activity) is not None:
+        activity.mark_waiting()
 
 
 def chunks_done() -> int:
