@@ -29,6 +29,7 @@ log = logging.getLogger(__name__)
 REJOIN_S: Final = 20.0
 """A restarted node first looks for members: they may have an amendment, or need its parts."""
 _LOOK_S: Final = 1.0
+_RECORD: Final = "the record of the final model"
 _REJOINING: Final = f"the other members of this finished run, for at most {REJOIN_S:.0f} s"
 _COMPLETE: Final = "nothing: the run is complete; `murmura export PATH` writes the model"
 
@@ -60,6 +61,8 @@ class Ending:
         self._is_enabled = checkpoints.enabled and not run.data.is_scripted
         self._is_divided = len(info_of(run.mode).checkpoint_parts(run)) > 1
         self._record: FinalRecord | None = None
+        self._stored_name = ""
+        """The name in the record on disk, which follows `_record` by one write."""
         self._has_read = False
         self._has_result = False
         self._has_looked = False
@@ -70,6 +73,11 @@ class Ending:
     def sha256(self) -> str:
         """The final model's hash; empty while it is unknown."""
         return self._record.sha256 if self._record else ""
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the disk records another final model than the mode's, so that an export would fail."""
+        return bool(self._stored_name) and self._name not in (None, self._stored_name)
 
     async def run(self, is_loading: Callable[[], bool]) -> None:
         """Until cancelled. While `is_loading`, the mode has had no chance to rejoin its members."""
@@ -87,6 +95,8 @@ class Ending:
 
     def annotate(self, live: Progress) -> Progress:
         """Report the run as finished, if this node has its result and only members are missing."""
+        if live.finished and self.is_outdated:
+            return replace(live, finished=False, waiting_for=_RECORD)
         if not self._lacks_members(live):
             return live
         if not self._has_result:  # the mode's own advice would be to give up what it lacks
@@ -104,9 +114,10 @@ class Ending:
         async with self._updating:
             if self._is_enabled and not self._has_read:
                 self._record = await trio.to_thread.run_sync(read_final, self._folder, self._run)
+                self._stored_name = self._record.name if self._record else ""
                 self._has_read = True
             before = self._record
-            if (name := self._name) is None or (before and before.name == name):
+            if (name := self._name) is None or name == self._stored_name:
                 return
             await self._store(FinalRecord(revision=revision_of(self._run), name=name))
             await self._identify()
@@ -203,4 +214,5 @@ class Ending:
     async def _store(self, record: FinalRecord) -> None:
         self._record = record
         write = partial(write_final, self._folder, self._run, record)
-        await self._checkpoints.store("the record of the final model", write)
+        await self._checkpoints.store(_RECORD, write)
+        self._stored_name = record.name

@@ -269,6 +269,8 @@ class TrainingService:
         if self._resources is not None:
             self._resources.interrupt(_STEP_SHARE * deadline_s)
         try:
+            if self._ending.is_outdated:
+                await self._ending.update()
             if not self._has_drained:
                 self._has_drained = True
                 await self._mode.drain(deadline_s - min(_LAST_CHECKPOINT_S, deadline_s / 4))

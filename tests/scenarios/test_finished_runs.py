@@ -196,3 +196,28 @@ def test_the_last_member_of_a_finished_pipeline_gets_no_harmful_advice():
         assert "murmura export" in refused.stderr
 
     play(scenario)
+
+
+@pytest.mark.parametrize("mode", ["collective", "gossip"])
+def test_a_member_that_is_stopped_just_after_adopting_a_final_model_exports_it(mode):
+    async def scenario(world):
+        a, b, c = await short_run(world, mode).start(a="", b="", c="")
+        await world.until(lambda: c.step > 0)
+        world.internet.partition("c")
+        await world.until(lambda: all(node.progress.finished for node in (a, b, c)))
+        await trio.sleep(5)
+        before = {node: node.mode.final_name() for node in (a, b, c)}
+
+        def has_adopted(node):
+            return node.mode.progress().finished and node.mode.final_name() != before[node]
+
+        with mock.patch("murmura.node.training.ending._LOOK_S", 1000):
+            await trio.sleep(2)
+            world.internet.partition()
+            await world.until(lambda: any(map(has_adopted, before)))
+            node = next(filter(has_adopted, before))
+            assert not node.progress.finished, "its record still names the old model"
+            await node.stop()
+        assert (await node.murmura("export model")).code == 0
+
+    play(scenario)
