@@ -172,7 +172,7 @@ class Ending:
     async def _adopt(self, model: FinalModel | None) -> None:
         if self._context.checkpoints.enabled:
             write = partial(self._store.write_model, model, self._context.unix_s())
-            await self._context.checkpoints.store("the final model's hashes", write)
+            await self._context.checkpoints.store("the list of the final model's parts", write)
         await self._take(model)
         log.info("the final model is %s", "fixed" if model else "given up")
 

@@ -84,7 +84,12 @@ def stored_model(run: RunSpec, checkpoints: Sequence[Checkpoint]) -> StoredModel
     stores = [ResultStore(folder, run) for folder in folders]
     final = next(filter(None, (store.read_model() for store in stores)), None)
     if final is not None:
-        model = _final(run, run.training.steps, final, stores, checkpoints)
+        try:
+            model = _final(run, run.training.steps, final, stores, checkpoints)
+        except PartsMissingError as error:
+            if not (found := _earlier(run, stores, checkpoints)):
+                raise
+            model = replace(found, warnings=(*found.warnings, str(error)))
     else:
         try:
             model = _unfinished(run, checkpoints)
