@@ -7,10 +7,11 @@ import pytest
 import trio
 
 from benchmarks.week.findings import FAILURES
-from benchmarks.week.plans import Pair, Plan
+from benchmarks.week.plans import Pair, Plan, plan_of
 from benchmarks.week.week import play_week
 from murmura.node.errors import NodeError
 from murmura.swarm.export import single_file
+from murmura.swarm.hosting.progress import advance
 from murmura.swarm.mode import Handover
 
 GOSSIP = Plan("gossip", "guests", progress=0.5)
@@ -106,6 +107,12 @@ def test_an_injected_bug_is_caught(monkeypatch, failure):
     for name, replacement in patches.items():
         monkeypatch.setattr(f"murmura.{name}", replacement)
     assert failure in play_week(plan, seed=0).failures
+
+
+@pytest.mark.slow
+def test_a_wait_that_passes_for_work_is_caught(monkeypatch):
+    monkeypatch.setattr("murmura.moe.layer_client.mark_waiting", advance)
+    assert "false_health_reports" in play_week(plan_of(6008), seed=6008).failures
 
 
 @pytest.mark.slow

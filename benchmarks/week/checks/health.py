@@ -98,6 +98,8 @@ class Health:
         if _work(node) != seen.work:
             seen.work = _work(node)
             seen.active_s = seen.trained_s = now_s
+        if node.daemon:  # a step that has waited for peers is at work again before it ends
+            seen.active_s = max(seen.active_s, node.daemon.trained_s)
         is_leaving = not participation.machine.lifecycle.takes_work
         if progress.resting or progress.step == progress.steps or is_leaving:
             seen.active_s = now_s

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.week.world.node import Node
+from murmura.moe.result_store import ResultStore
 from murmura.node.host.paths import Paths
 from murmura.node.modes import info_of
 from murmura.node.run.disk import stored_spec
@@ -87,6 +88,14 @@ def whole_step(node: Node, run: RunSpec) -> int | None:
     stored = stored_versions(node, run)
     versions = [stored.get(part, set()) for part in info_of(run.mode).checkpoint_parts(run)]
     return max(set.intersection(*versions), default=None) if versions else None
+
+
+def has_final_model(node: Node, run: RunSpec) -> bool:
+    if run.mode != "moe":
+        return whole_step(node, run) == run.training.steps
+    store = ResultStore(folder_of(node, run), run)
+    model = store.read_model()
+    return model is not None and all(store.path(p).exists() for p in (model.trunk, *model.experts))
 
 
 def routed_experts(node: Node, run: RunSpec, *, aside: bool = False) -> dict[PeerID, Card]:

@@ -14,6 +14,7 @@ from safetensors.torch import load_file
 from benchmarks.week.checks.holdings import (
     SPLIT_MODES,
     folder_of,
+    has_final_model,
     revision_of,
     routed_experts,
     run_of,
@@ -93,7 +94,7 @@ class Results:
             run = run_of(node)
             if run is None or run.mode == "routed":
                 continue
-            if run.mode == "moe" or whole_step(node, run) == run.training.steps:
+            if has_final_model(node, run):
                 self._holders.add((node, run.name))
                 self._finishers.add((node, revision_of(run)))
             else:

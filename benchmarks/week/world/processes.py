@@ -39,6 +39,8 @@ class Process:
     def __init__(self, name: str, main: Callable[[], int], layer_s: float = 0.0) -> None:
         self.name = name
         self.layer_s = layer_s
+        self.trained_s = 0.0
+        """When it last began to train a layer."""
         self.stdout = ""
         self.stderr = ""
         self.code: int | None = None

@@ -164,10 +164,14 @@ def _install_computing() -> None:
     """Every layer of every mode's model calls attention, so that is where time passes."""
     attention = torch.nn.functional.scaled_dot_product_attention
 
+    async def compute(process: processes.Process, sequences: int, is_training: bool) -> None:
+        if is_training:
+            process.trained_s = trio.current_time()
+        await trio.sleep((1.0 if is_training else _INFERENCE_SHARE) * sequences * process.layer_s)
+
     def timed_attention(query: torch.Tensor, *arguments: Any, **options: Any) -> torch.Tensor:
         if (process := processes.CURRENT.get()) and process.layer_s:
-            share = 1.0 if torch.is_grad_enabled() else _INFERENCE_SHARE
-            threads.wait(trio.sleep, share * len(query) * process.layer_s)
+            threads.wait(compute, process, len(query), torch.is_grad_enabled())
         return attention(query, *arguments, **options)
 
     torch.set_num_threads(1)
