@@ -82,7 +82,7 @@ class Leaving:
 
     async def release_experts(self, left: trio.Event) -> None:
         """Move the experts to members with room, and keep the rest from changing."""
-        self._snapshots.keeps_released = True
+        self._snapshots.keeps_released = True  # a successor may be leaving too
         self._placing.drain()
         await wait_while_advancing(lambda: 0 if left.is_set() else 1 + len(self._placing.core.own))
         for expert in self._server.hosted:

@@ -113,6 +113,9 @@ class Outcome:
         ending = self.ending
         safeguard.is_trained = safeguard.is_trained or self._shows_training()
         safeguard.is_final_unknown = self._was_at_end and ending.model is None
+        is_training = self._trunk.step is not None and not self.is_over
+        safeguard.breaks_tie = self._context.is_founder and is_training and bool(self._core.own)
+        safeguard.heard(self._members.reports, now_s)
         leaving = [peer for peer, report in self._members.reports.items() if report.is_leaving]
         self._core.membership.leave(leaving, now_s)
         memories = self._core.memories

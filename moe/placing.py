@@ -213,6 +213,7 @@ class ExpertPlacing:
         self.snapshots = ExpertSnapshots(
             context, peer.server, resources.compute, resources.codec, spool
         )
+        self.snapshots.keeps_released = spec.keepers > 0
         self._handing: dict[ExpertUID, _Offered] = {}
         self.losses = Losses(context.checkpoints)
         self._backed_up: dict[ExpertUID, int] = {}

@@ -52,7 +52,7 @@ class ExpertSnapshots:
         self._dropped: dict[ExpertUID, Expert] = {}
         """Superseded experts whose last state is not shelved yet."""
         self.keeps_released = False
-        """Set by a node that leaves for good, because an expert's successor may be leaving too."""
+        """Whether to back up an expert that is handed over: its successor has no backup yet."""
 
     # --- hosted experts ---
 

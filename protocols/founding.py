@@ -21,12 +21,12 @@ MODEL_HOLDER: Final = (
     "a member that has the model: training has begun, and all who trained are offline or paused"
     " (if their work is lost for good, `murmura run --new-swarm` starts again)"
 )
+"""What a node waits for instead of starting a run for the second time."""
 ADMISSION: Final = (
     "a member to admit this node: training has begun, and those that hold the model may be offline"
     " or paused"
 )
 """A new node of a pipeline cannot tell an absent leader from a busy one."""
-"""What a node waits for instead of starting a run for the second time."""
 
 
 class Founding(enum.Enum):

@@ -208,6 +208,8 @@ class RunContext:
     """Whether this run's members may get files from another run's directory. Blocks."""
     gpu_full: Callable[[], None] = lambda: None
     """Reports that the mode has stopped for lack of GPU memory. The node restarts once there is more."""
+    is_founder: bool = False
+    """The other members were invited by, or told to join, this node. A restart does not change it."""
 
     @property
     def me(self) -> PeerID:

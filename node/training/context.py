@@ -49,6 +49,7 @@ def context_of(participation: Participation, run: RunSpec | None = None) -> RunC
         is_expelled=lambda peer: peer in allowlist.access.banned,
         files=participation.transfers.given,
         may_reuse=participation.transfers.may_reuse,
+        is_founder=_is_founder(participation),
     )
 
 
@@ -60,6 +61,13 @@ def _options(participation: Participation) -> NodeOptions:
     if refused_pattern(participation.run, wanted) is None:
         return wanted
     return dataclasses.replace(wanted, data=str(participation.membership.folder / TEXT))
+
+
+def _is_founder(participation: Participation) -> bool:
+    """It has the run file and no invite. With a peer list, `protocols.founding` chooses it."""
+    config = participation.machine.config
+    chosen = min(participation.membership.named, default=participation.peer_id)
+    return bool(config.run) and not config.join and chosen == participation.peer_id
 
 
 def _was_alone(participation: Participation) -> bool:

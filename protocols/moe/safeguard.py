@@ -8,12 +8,15 @@
 | | the run has finished, and the snapshot lacks steps of the final model |
 
 It waits until a holder returns, or an operator gives the expert up.
+
+Of two members, either may be the one that is cut off, and waiting on both sides would end training at
+every preemption. The founder breaks the tie and adopts. The other member waits, so only one continues.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -27,6 +30,8 @@ RECONNECT_S: Final = 15.0
 """After an outage, the first member to answer may be seconds ahead of the expert's host."""
 ASK_AGAIN_S: Final = 3.0
 """Interval between queries for an awaited expert. Other orphans get its slot meanwhile."""
+COMPANY_S: Final = 60.0
+"""Members that fall silent within this time of each other may be continuing together."""
 
 
 @dataclass(slots=True)
@@ -39,7 +44,17 @@ class Safeguard:
     final_versions: Mapping[ExpertUID, int] = field(default_factory=dict)
     is_final_unknown: bool = False
     """The run has finished without a record of those, so that any backup may be outdated."""
+    breaks_tie: bool = False
+    """This node founded the run, is training, and hosts experts without which no other can finish."""
     _isolated_s: float = -math.inf
+    _company: dict[PeerID, float] = field(default_factory=dict)
+    """The members that this node was last in contact with, and when."""
+
+    def heard(self, members: Collection[PeerID], now_s: float) -> None:
+        """Record the members that currently answer."""
+        if members:
+            recent = {p: at_s for p, at_s in self._company.items() if now_s < at_s + COMPANY_S}
+            self._company = recent | dict.fromkeys(members, now_s)
 
     def review(
         self, choice: Choice, event: OffersFound, memory: Memory, failed: set[PeerID]
@@ -59,7 +74,8 @@ class Safeguard:
             is_certain = memory.is_given_up or memory.last_host in failed
             is_stale = not memory.alive and choice[0].epoch < memory.epoch
             was_isolated = event.now_s < self._isolated_s + RECONNECT_S
-            is_doubtful = is_stale or was_isolated or self.is_final_unknown
+            wins_tie = self.breaks_tie and self._company.keys() == {memory.last_host}
+            is_doubtful = is_stale or (was_isolated and not wins_tie) or self.is_final_unknown
             is_safe = (is_certain or not is_doubtful) and not self.is_behind_final(
                 event.uid, choice[0]
             )

@@ -18,6 +18,7 @@ SHORT = {"training.steps": 10, "training.evaluate_every": 10}
 MIXTURE = KINDS["moe"].with_keys(SHORT)
 FULL = KINDS["moe, full machines"]
 BYTES = KINDS["moe, byte model"]
+PAIR = KINDS["moe"].with_keys({"moe.nodes_to_start": 2, "moe.snapshot_every_s": 5})
 NO_BACKUPS = {"moe.keepers": 0}
 
 
@@ -177,10 +178,78 @@ def test_an_export_does_not_hang_on_a_host_that_has_just_failed():
     play(scenario)
 
 
-def test_the_survivor_of_two_waits_and_can_export_its_backups():
+@pytest.mark.parametrize("is_backed_up", [True, False])
+def test_the_founder_of_two_trains_on_when_the_other_is_killed(is_backed_up):
     async def scenario(world):
-        kind = KINDS["moe"].with_keys({"moe.nodes_to_start": 2, "moe.snapshot_every_s": 5})
-        a, b = await Run(world, kind).start(a="", b="")
+        run = Run(world, PAIR.with_keys({"moe.nodes_to_start": 1, "moe.snapshot_every_s": 30}))
+        (a,) = await run.start(a="")
+        await world.until(lambda: a.step >= 2)
+        await a.stop()
+        a.start()
+        await world.until(lambda: a.step >= 4)
+        await run.join(b := world.node("b"), a)
+        await world.until(lambda: section(b).get("experts_taken_over"))
+        await trio.sleep(45 if is_backed_up else 0)
+        await b.kill()
+        await finish(world, a)
+        assert section(a)["experts_adopted"] > section(a)["experts_lost"] == 0
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("kind", [PAIR, BYTES], ids=["mixture", "bytes"])
+def test_two_members_that_are_apart_until_the_end_have_one_final_model(kind):
+    async def scenario(world):
+        keys = {"moe.nodes_to_start": 2, "moe.snapshot_every_s": 5, "moe.experts_per_node": 6}
+        a, b = await Run(world, kind.with_keys(keys)).start(a="", b="")
+        await world.until(lambda: a.step >= 6)
+        world.internet.partition("b")
+        await finish(world, a)
+        final = await exported(a)
+        assert (section(b)["experts_adopted"], b.progress.finished) == (0, False)
+        world.internet.partition()
+        await finish(world, a, b)
+        assert await exported(a) == await exported(b) == final
+
+    play(scenario)
+
+
+def test_a_node_that_waits_for_experts_within_a_step_is_unhealthy():
+    async def scenario(world):
+        _, (a, b, c) = await start(world, FULL)
+        await world.until(lambda: computes_backward(a))
+        await c.kill()
+        await trio.sleep(150)
+        assert all("last held by c" in str(node.status()["unhealthy_reasons"]) for node in (a, b))
+
+    def computes_backward(node):
+        tasks = (each.progress for each in node.participation.machine.services.activities())
+        return any(task and task.direction == "backward" for task in tasks)
+
+    play(scenario)
+
+
+def test_without_room_for_the_extended_model_a_stopped_node_exports_the_earlier_one(monkeypatch):
+    async def scenario(world):
+        _, nodes = await start(world, FULL.with_keys(SHORT | NO_BACKUPS))
+        await finish(world, *nodes)
+        before = await exported(nodes[1])
+        monkeypatch.setattr(ResultStore, "has_room", lambda *_: False)
+        await nodes[0].output("amend --steps 14")
+        await world.until(lambda: all(node.step == 14 for node in nodes))
+        await finish(world, *nodes)
+        await nodes[1].kill()
+        export = await nodes[1].murmura("export earlier")
+        assert "before the last amendment" in export.stderr
+        assert "on other machines" in export.stderr
+        assert hash_at("earlier") == before
+
+    play(scenario)
+
+
+def test_the_survivor_of_a_founder_waits_and_can_export_its_backups():
+    async def scenario(world):
+        b, a = await Run(world, PAIR).start(b="", a="")
         await world.until(lambda: a.step >= 6)
         await b.kill()
         await trio.sleep(200)

@@ -72,6 +72,24 @@ def test_a_node_that_restarts_in_isolation_adopts_nothing_until_a_member_answers
     assert decision(core, (ME, BACKUP), since_s=700).offer == BACKUP
 
 
+@pytest.mark.parametrize(
+    ("breaks_tie", "heard", "adopts"),
+    [
+        (True, {0: [NEXT], 500: []}, True),
+        (False, {0: [NEXT]}, False),
+        (True, {}, False),
+        (True, {0: [OTHER]}, False),
+        (True, {0: [NEXT, OTHER], 30: [NEXT], 500: []}, False),
+        (True, {0: [NEXT, OTHER], 90: [NEXT]}, True),
+    ],
+)
+def test_an_isolated_node_adopts_only_as_the_founder_of_two(breaks_tie, heard, adopts):
+    core = core_of(others=(), breaks_tie=breaks_tie)
+    for now_s, members in heard.items():
+        core.safeguard.heard(members, now_s)
+    assert isinstance(decision(core, (ME, BACKUP), since_s=500), Adopt) == adopts
+
+
 def test_after_an_outage_a_host_gets_time_to_reconnect():
     core = core_of()
     for now_s, silent, adopts in ((10, (OTHER,), False), (15, (), False), (30, (), True)):
