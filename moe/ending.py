@@ -81,12 +81,12 @@ class Ending:
             self.is_settled = self.is_whole
             self._taken_s = -math.inf
 
-    async def run(self, is_hosted: Callable[[], bool]) -> None:
+    async def run(self, may_seal: Callable[[], bool]) -> None:
         while True:
             await trio.sleep(LOOK_S)
             if self.name in self.agreement.given_up:
                 await self._adopt(None)
-            decision = self._decide(can_seal=is_hosted() and self._members.has_asked_all)
+            decision = self._decide(can_seal=may_seal() and self._members.has_asked_all)
             if decision is not None:
                 model = await (self._seal() if decision == "seal" else self._fetch(decision))
                 if model is None:

@@ -102,7 +102,7 @@ class MoeMode:
         self._outcome: Outcome | None = None
         self._layer_host: LayerHost | None = None
         self._trainer: Trainer | None = None
-        self._trunk = TrunkTraining(context)
+        self._trunk = TrunkTraining(context, self._lacks_experts)
         self._state: StateService | None = None
         self._initial: InitialState | None = None
         """The checkpoint of a run with `[start]`."""
@@ -459,6 +459,9 @@ class MoeMode:
             return self._experts
         now_s = trio.current_time()
         return self._experts - sum(len(self._peer.view.alive(grid, now_s)) for grid in self._grids)
+
+    def _lacks_experts(self) -> bool:
+        return not self._model.has_tokenizer and self._unhosted > 0
 
     def progress(self) -> Progress:
         trains = self._trunk.gossip is not None

@@ -101,11 +101,14 @@ class Outcome:
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._members.run)
-            nursery.start_soon(self.ending.run, self._is_hosted)
+            nursery.start_soon(self.ending.run, self._may_seal)
             nursery.start_soon(self.missing.run, self._give_up_final)
             while True:
                 await trio.sleep(LOOK_S)
                 self._observe()
+
+    def _may_seal(self) -> bool:
+        return self._is_hosted() and self._core.safeguard.deferred_to is None
 
     def _observe(self) -> None:
         now_s = trio.current_time()
@@ -113,8 +116,8 @@ class Outcome:
         ending = self.ending
         safeguard.is_trained = safeguard.is_trained or self._shows_training()
         safeguard.is_final_unknown = self._was_at_end and ending.model is None
-        is_training = self._trunk.step is not None and not self.is_over
-        safeguard.breaks_tie = self._context.is_founder and is_training and bool(self._core.own)
+        safeguard.is_training = self._trunk.step is not None and not self.is_over
+        safeguard.breaks_tie = self._context.is_founder and bool(self._core.own)
         safeguard.heard(self._members.reports, now_s)
         leaving = [peer for peer, report in self._members.reports.items() if report.is_leaving]
         self._core.membership.leave(leaving, now_s)
@@ -170,6 +173,12 @@ class Outcome:
         elif ending.unavailable:
             waiting_for = f"the final state of {self.describe(ending.unavailable)}; {FORCE_HINT}"
             progress = replace(progress, finished=False, waiting_for=waiting_for)
+        elif progress.finished and (absent := self._deferred_to):
+            waiting_for = (
+                f"{absent}, which may have finished the run meanwhile;"
+                " if it is gone for good, use `murmura resume --force`"
+            )
+            progress = replace(progress, finished=False, waiting_for=waiting_for)
         elif progress.finished and (ending.model or self._core.safeguard.needs_all or not is_full):
             progress = replace(progress, finished=False)
             if progress.waiting_for == COMPLETE:
@@ -179,6 +188,12 @@ class Outcome:
             waiting_for = f"members to store {counted(len(pending), 'expert')}"
             progress = replace(progress, waiting_for=waiting_for)
         return progress
+
+    @property
+    def _deferred_to(self) -> str | None:
+        """The name of the member without which this node fixes no final model."""
+        peer = self._core.safeguard.deferred_to
+        return self._context.name_of(peer) if peer and self.ending.model is None else None
 
     def describe(self, parts: Collection[ExpertUID | None]) -> str:
         uids = [part for part in parts if part is not None]
@@ -207,7 +222,10 @@ class Outcome:
                 f"{counted(others, 'member')} finished with another model than this one"
             )
         if name is None and self.awaited and not self._core.safeguard.needs_all:
-            warnings.append(f"the model lacks {self.awaited}; {FORCE_HINT}")
+            warnings.append(
+                f"the model lacks {self.awaited}, which fit it less the longer it trains;"
+                f" {FORCE_HINT}"
+            )
         return warnings
 
     # --- `murmura resume --force` ---
@@ -219,6 +237,10 @@ class Outcome:
         if ending.model is None and ending.agreement.held(self._members.reports):
             ending.agreement.is_forced = True
             return "this node stops training, and takes the final model that a member reports"
+        absent = self._deferred_to
+        self._core.safeguard.deferred_to = None
+        if absent and not uids:
+            return f"this node finishes the run without {absent}"
         if not (uids or ending.unavailable):
             raise NotReadyError("the run is not waiting for an expert")
         if ending.model is not None and not self._give_up_final():

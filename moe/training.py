@@ -9,13 +9,15 @@ import dataclasses
 import functools
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final, Protocol
 
 import trio
 
-from murmura.moe.errors import BridgeClosedError
+from murmura.moe.errors import BridgeClosedError, TooFewExpertsError
 from murmura.moe.info import MODE, TRUNK
 from murmura.moe.layer import LayerStats
+from murmura.moe.members import LOOK_S
 from murmura.protocols.answers import Answers
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.result.messages import Report
@@ -79,10 +81,19 @@ class TrunkSetup:
 
 
 class TrunkTraining:
-    """The trunk outlasts a restart of the mode."""
+    """The trunk outlasts a restart of the mode.
 
-    def __init__(self, context: RunContext) -> None:
+    Args:
+      lacks_experts: whether the model now routes around experts that have no host.
+    """
+
+    def __init__(
+        self, context: RunContext, lacks_experts: Callable[[], bool] = lambda: False
+    ) -> None:
         self._context = context
+        self._lacks_experts = lacks_experts
+        self._is_loss_partial = False
+        """The last validation loss is that of a model without some of its experts."""
         self._run = context.run
         self._averaging = context.run.settings(MoeSpec).averaging()
         self._own = OwnModel.of(context, TRUNK)
@@ -114,6 +125,7 @@ class TrunkTraining:
                     await nursery.start(self.gossip.run)
                     setup.started()
                     nursery.start_soon(self.local.score.run, self._score_answers)
+                    nursery.start_soon(self._evaluate_once_whole, self.gossip)
                     await thread.interrupted.wait()  # that step will never end
                     self.left.set()
             except* BridgeClosedError:
@@ -210,6 +222,20 @@ class TrunkTraining:
 
     def _evaluated(self, evaluation: Evaluation) -> None:
         self.local.evaluated(evaluation, self.step)
+        self._is_loss_partial = self._lacks_experts()
+
+    @property
+    def _is_loss_outdated(self) -> bool:
+        return self.finished and self._is_loss_partial and not self._lacks_experts()
+
+    async def _evaluate_once_whole(self, gossip: GossipPeer) -> None:
+        """Experts that return after the last step are in the export, so they belong in its loss."""
+        while True:
+            await trio.sleep(LOOK_S)
+            if self._is_loss_outdated:
+                with suppress(TooFewExpertsError):
+                    await gossip.evaluate()
+                self._is_loss_partial = self._lacks_experts()
 
     def _final_model(self) -> str | None:
         if self.gossip is None or not self.gossip.finished:
@@ -286,7 +312,8 @@ class TrunkTraining:
 
     def progress(self) -> Progress:
         gossip = self.gossip
-        local = self.local.progress(gossip.divergence if gossip else None, finished=self.finished)
+        finished = self.finished and not self._is_loss_outdated
+        local = self.local.progress(gossip.divergence if gossip else None, finished=finished)
         warnings = (*local.warnings, *(gossip.warnings if gossip else ()))
         return dataclasses.replace(
             local,

@@ -10,7 +10,9 @@
 It waits until a holder returns, or an operator gives the expert up.
 
 Of two members, either may be the one that is cut off, and waiting on both sides would end training at
-every preemption. The founder breaks the tie and adopts. The other member waits, so only one continues.
+every preemption. The founder breaks the tie and adopts. The other member waits, so only one finishes.
+If the model routes around missing experts, that member trains on anyway, and its trunk would stop
+fitting them. It therefore adopts too, but waits for the founder before it fixes a final model.
 """
 
 from __future__ import annotations
@@ -30,6 +32,8 @@ RECONNECT_S: Final = 15.0
 """After an outage, the first member to answer may be seconds ahead of the expert's host."""
 ASK_AGAIN_S: Final = 3.0
 """Interval between queries for an awaited expert. Other orphans get its slot meanwhile."""
+_REPORT_S: Final = 30.0
+"""For this long, a member that has fallen silent may still be passed to `heard`."""
 COMPANY_S: Final = 60.0
 """Members that fall silent within this time of each other may be continuing together."""
 
@@ -44,8 +48,11 @@ class Safeguard:
     final_versions: Mapping[ExpertUID, int] = field(default_factory=dict)
     is_final_unknown: bool = False
     """The run has finished without a record of those, so that any backup may be outdated."""
+    is_training: bool = False
     breaks_tie: bool = False
-    """This node founded the run, is training, and hosts experts without which no other can finish."""
+    """This node founded the run, and hosts experts without which no other can finish."""
+    deferred_to: PeerID | None = None
+    """The absent member whose experts this node has adopted, and which may be finishing the run."""
     _isolated_s: float = -math.inf
     _company: dict[PeerID, float] = field(default_factory=dict)
     """The members that this node was last in contact with, and when."""
@@ -55,6 +62,8 @@ class Safeguard:
         if members:
             recent = {p: at_s for p, at_s in self._company.items() if now_s < at_s + COMPANY_S}
             self._company = recent | dict.fromkeys(members, now_s)
+            if now_s >= self._isolated_s + _REPORT_S:
+                self.deferred_to = None
 
     def review(
         self, choice: Choice, event: OffersFound, memory: Memory, failed: set[PeerID]
@@ -70,19 +79,25 @@ class Safeguard:
             return choice
         if choice == "create":
             is_safe = memory.is_given_up or self._is_new(event, memory)
+        elif self.is_behind_final(event.uid, choice[0]):
+            is_safe = False
+        elif memory.is_given_up or memory.last_host in failed:
+            is_safe = True
+        elif self.is_final_unknown or (not memory.alive and choice[0].epoch < memory.epoch):
+            is_safe = False
         else:
-            is_certain = memory.is_given_up or memory.last_host in failed
-            is_stale = not memory.alive and choice[0].epoch < memory.epoch
             was_isolated = event.now_s < self._isolated_s + RECONNECT_S
-            wins_tie = self.breaks_tie and self._company.keys() == {memory.last_host}
-            is_doubtful = is_stale or (was_isolated and not wins_tie) or self.is_final_unknown
-            is_safe = (is_certain or not is_doubtful) and not self.is_behind_final(
-                event.uid, choice[0]
-            )
+            is_safe = not was_isolated or self._continues_without(memory.last_host)
+            if is_safe and was_isolated and not self.breaks_tie:
+                self.deferred_to = memory.last_host
         if is_safe:
             return choice
         memory.awaited_s = event.now_s
         return "wait"
+
+    def _continues_without(self, host: PeerID | None) -> bool:
+        is_pair = self._company.keys() == {host}
+        return is_pair and self.is_training and (self.breaks_tie or not self.needs_all)
 
     def _is_new(self, event: OffersFound, memory: Memory) -> bool:
         """A model that routes around missing experts may have some that never found room."""

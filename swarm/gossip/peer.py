@@ -309,6 +309,12 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         self._hooks.trained(trained, evaluation)
         self._driver.feed(Trained(trio.current_time(), trained.finite, loss=trained.batch_loss))
 
+    async def evaluate(self, *, writes: bool = False) -> None:
+        """Report the present model's validation loss to the mode, with a sample if `writes`."""
+        evaluate = functools.partial(self._steps.evaluate, writes=writes)
+        if evaluation := await self._compute.run_own(evaluate):
+            self._hooks.evaluated(evaluation)
+
     def _is_under_way(self) -> bool:
         return self.core.team is None or not self.core.team.is_over
 
@@ -399,8 +405,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         if self.divergence.halted:
             learner.trained = self.core.status.trained
         elif self.core.finished and not self.core.team:  # so this is the final model
-            if evaluation := await self._compute.run_own(self._steps.evaluate):
-                self._hooks.evaluated(evaluation)
+            await self.evaluate()
             await self._hooks.stepped()
         self._driver.feed(RolledBack(trio.current_time()))
 
@@ -420,9 +425,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         if self._credits:
             self._credits.record(run.training.steps)
         if job.is_new and self._has_data and run.evaluates_result:
-            evaluate = functools.partial(self._steps.evaluate, writes=True)
-            if evaluation := await self._compute.run_own(evaluate):
-                self._hooks.evaluated(evaluation)
+            await self.evaluate(writes=True)
         await self._hooks.stepped()
         log.info("the final model is stored: confirmed=%s", job.confirmed)
         self._driver.feed(FinalStored(trio.current_time(), job.confirmed))

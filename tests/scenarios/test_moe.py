@@ -11,6 +11,7 @@ from safetensors.torch import load_file
 from benchmarks.week.kinds import KINDS, Run
 from benchmarks.week.world.world import play
 from murmura.moe.result_store import ResultStore, hash_of
+from tests.validation import byte_model_loss
 
 pytestmark = pytest.mark.slow
 
@@ -18,7 +19,8 @@ SHORT = {"training.steps": 10, "training.evaluate_every": 10}
 MIXTURE = KINDS["moe"].with_keys(SHORT)
 FULL = KINDS["moe, full machines"]
 BYTES = KINDS["moe, byte model"]
-PAIR = KINDS["moe"].with_keys({"moe.nodes_to_start": 2, "moe.snapshot_every_s": 5})
+TWO = {"moe.nodes_to_start": 2, "moe.snapshot_every_s": 5, "moe.experts_per_node": 6}
+PAIR = KINDS["moe"].with_keys(TWO)
 NO_BACKUPS = {"moe.keepers": 0}
 
 
@@ -200,16 +202,37 @@ def test_the_founder_of_two_trains_on_when_the_other_is_killed(is_backed_up):
 @pytest.mark.parametrize("kind", [PAIR, BYTES], ids=["mixture", "bytes"])
 def test_two_members_that_are_apart_until_the_end_have_one_final_model(kind):
     async def scenario(world):
-        keys = {"moe.nodes_to_start": 2, "moe.snapshot_every_s": 5, "moe.experts_per_node": 6}
-        a, b = await Run(world, kind.with_keys(keys)).start(a="", b="")
+        a, b = await Run(world, kind.with_keys(TWO)).start(a="", b="")
         await world.until(lambda: a.step >= 6)
         world.internet.partition("b")
         await finish(world, a)
         final = await exported(a)
-        assert (section(b)["experts_adopted"], b.progress.finished) == (0, False)
+        await trio.sleep(100)
+        assert not b.progress.finished
         world.internet.partition()
         await finish(world, a, b)
         assert await exported(a) == await exported(b) == final
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("has_backups", [True, False])
+def test_a_byte_model_that_outlives_its_founder_reports_the_loss_of_its_export(has_backups):
+    async def scenario(world):
+        run = Run(world, BYTES.with_keys(TWO if has_backups else TWO | NO_BACKUPS))
+        a, b = await run.start(a="", b="")
+        await world.until(lambda: b.step >= 6)
+        await a.kill()
+        await world.until(lambda: b.step == b.progress.steps)
+        await trio.sleep(60)
+        assert bool(section(b)["experts_adopted"]) == has_backups
+        assert "murmura resume --force" in b.progress.waiting_for
+        await b.output("resume --force")
+        await finish(world, b)
+        reported = b.progress.held_out_loss
+        await b.output("export model")
+        loss = byte_model_loss(Path("model"), run.file, a.files / "first.txt")
+        assert reported == pytest.approx(loss, abs=1e-4)
 
     play(scenario)
 

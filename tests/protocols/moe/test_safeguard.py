@@ -84,10 +84,21 @@ def test_a_node_that_restarts_in_isolation_adopts_nothing_until_a_member_answers
     ],
 )
 def test_an_isolated_node_adopts_only_as_the_founder_of_two(breaks_tie, heard, adopts):
-    core = core_of(others=(), breaks_tie=breaks_tie)
+    core = core_of(others=(), needs_all=True, is_training=True, breaks_tie=breaks_tie)
     for now_s, members in heard.items():
         core.safeguard.heard(members, now_s)
     assert isinstance(decision(core, (ME, BACKUP), since_s=500), Adopt) == adopts
+
+
+@pytest.mark.parametrize("is_training", [True, False])
+def test_the_other_of_two_adopts_what_it_would_route_around_and_defers_the_end(is_training):
+    core = core_of(others=(), is_training=is_training)
+    core.safeguard.heard([NEXT], 0)
+    assert isinstance(decision(core, (ME, BACKUP)), Adopt) == is_training
+    core.safeguard.heard([NEXT], 20)
+    assert core.safeguard.deferred_to == (NEXT if is_training else None)
+    core.safeguard.heard([NEXT], 700)
+    assert core.safeguard.deferred_to is None
 
 
 def test_after_an_outage_a_host_gets_time_to_reconnect():
