@@ -285,8 +285,7 @@ class Leader:
         if self.phase is Phase.REDUCING:
             return f"{len(self._view) - len(self._reducers.done)} members to reduce"
         if not self._view.staffed(self.settings.stages, self._replicas_needed()):
-            bare = [s for s in range(self.settings.stages) if not self._view.replicas(s)]
-            return f"peers for stages {bare}" if bare else "more replicas before the first step"
+            return self._view.shortage(self.settings.stages)
         lost = self.lost_stages()
         if lost:
             return f"a peer that holds the state of stages {lost} at step {self._record.step}"

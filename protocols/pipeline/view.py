@@ -239,6 +239,11 @@ class View:
         """Return whether every stage has at least `replicas` members."""
         return len(self._by_stage) >= stages and self._fewest >= replicas
 
+    def shortage(self, stages: int) -> str:
+        """Describe what a view that is not `staffed` waits for."""
+        bare = [stage for stage in range(stages) if not self.replicas(stage)]
+        return f"peers for stages {bare}" if bare else "more replicas before the first step"
+
     def is_quorum(self, peers: Collection[PeerID]) -> bool:
         """Return whether `peers` are a quorum: more than half of the members, or half including the smallest PeerID.
 

@@ -475,6 +475,8 @@ class PipelineMode:
             why = f"{why}; {holder}" if why else holder
         if why is None and ledger.member is not None and not ledger.synced:
             why = f"the state of stage {ledger.member.stage}, from a member that has it"
+        if why is None and self._waits_to_begin(ledger):
+            why = ledger.view.shortage(self._spec.stages)
         if why and self._copies is not None and self._lost_stages:
             return f"{why}; {_FORCE if ledger.lacks_majority else outlook(self._copies)}"
         return why

@@ -214,3 +214,22 @@ def test_a_run_resumes_from_disk_after_a_failed_service_has_ended_its_quorum():
         await world.until(lambda: all(node.step > step + 1 for node in nodes), 300)
 
     play(scenario)
+
+
+def test_before_the_first_step_every_member_names_the_stage_without_a_host():
+    async def scenario(world):
+        nodes = await Run(world, THREE_STAGES).start(a="--stage 0", b="--stage 1")
+        await trio.sleep(60)
+        assert [node.progress.waiting_for for node in nodes] == ["peers for stages [2]"] * 2
+
+    play(scenario)
+
+
+def test_a_rewind_counts_the_steps_that_are_on_no_disk_yet():
+    async def scenario(world):
+        owner, _ = await Run(world, TWO_STAGES).start(a="", b="")
+        await world.until(lambda: owner.step == 6)
+        assert copied_step(owner) < 6
+        assert "discards 6 steps" in (await owner.murmura("amend --rewind 0")).stderr
+
+    play(scenario)

@@ -252,9 +252,12 @@ def _members(store: Store, daemon: Daemon | None, given: dict[str, Any]) -> froz
 
 
 def _standings(chain: Chain, daemon: Daemon | None, given: dict[str, Any]) -> tuple[Standing, ...]:
-    """Ask where the members are, if training is to continue with other settings."""
-    continues = given.keys() & _TRAINING_OPTIONS and "rewind" not in given
-    if daemon is None or not (continues and chain.original.shares_steps):
+    """Ask where the members are, if training is to continue, or a pipeline is to discard steps."""
+    if "rewind" in given:
+        is_needed = bool(info_of(chain.run.mode).stages(chain.run))
+    else:
+        is_needed = bool(given.keys() & _TRAINING_OPTIONS) and chain.original.shares_steps
+    if daemon is None or not is_needed:
         return ()
     return decode(Survey, _ask(daemon, "survey")).standings
 
