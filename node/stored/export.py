@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from murmura.node.errors import NodeError
+from murmura.node.export.collected import CollectedModel, is_default_format
 from murmura.node.export.destination import guard_for
 from murmura.node.export.options import (
     NEWEST_IS_BEST,
@@ -44,9 +45,12 @@ def export_last_run(
     """Export the named or last run from its checkpoints, or return None if it has none."""
     last = addressed_run(paths)
     runs = [run for run in stored_runs(paths.state_dir, also) if run.run_id == last]
+    is_guarded = step is None and not (best or force)
+    if is_guarded and runs and (collected := CollectedModel.find(runs[0])):
+        return _export_finished(path, runs, options, collected)
     if not any(run.has_weights for run in runs):
         return None
-    if step is None and not (best or force):
+    if is_guarded:
         record = next(run.final for run in runs if run.has_weights)
         recorded = record.sha256 if record else ""
         options = replace(options, guard=guard_for(path, _only_run(runs), recorded))
@@ -54,6 +58,21 @@ def export_last_run(
     may_return = any(run.copies and run.final is None for run in runs)
     final = step is None and not may_return
     return export_runs(path, runs, options, step=step, best=best, final=final)
+
+
+def _export_finished(
+    path: Path, runs: Sequence[StoredRun], options: ExportOptions, collected: CollectedModel
+) -> dict[str, Any]:
+    """Prefer the checkpoints, which convert to any format, to a copy of the team's export."""
+    guard = guard_for(path, collected.run, collected.sha256)
+    guard.needs_final = True
+    try:
+        return export_runs(path, runs, replace(options, guard=guard), final=True)
+    except NodeError as error:
+        if not is_default_format(path, options):
+            hint = f"{collected.path} has the final model in its default format"
+            raise NodeError(error.reason, "; ".join(filter(None, (hint, error.hint)))) from error
+    return collected.copy_to(path) | {"warnings": [f"this is a copy of {collected.path}"]}
 
 
 def export_file(path: Path, file: Path, state_dir: Path) -> dict[str, Any]:

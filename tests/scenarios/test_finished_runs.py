@@ -89,6 +89,25 @@ def test_the_host_of_one_stage_completes_its_job_alone_only_while_its_export_is_
     play(scenario)
 
 
+@pytest.mark.parametrize("role", ["--stage 0", "--no-host"])
+def test_a_teams_owner_exports_an_earlier_run_whose_stages_it_lacks(role):
+    async def scenario(world):
+        owner, member, _ = await short_run(world, WITHOUT_COPIES).start(a=role, b="", c="")
+        await world.until(lambda: owner.progress.finished and member.progress.finished)
+        await member.output(f"export {member.files}/model")
+        second = Run(world, KINDS["gossip"], "second")
+        await second.write(owner)
+        await owner.output(f"team add {second.file}")
+        await world.until(lambda: owner.status().get("run", {}).get("name") == "second", 100)
+        await owner.output(f"export first {owner.files}/model")
+        assert weights(owner.files / "model") == weights(member.files / "model")
+        assert "default format" in (await owner.murmura("export first half --dtype float16")).stderr
+        next(owner.state_dir.glob("runs/*/final/model.safetensors")).write_bytes(b"damaged")
+        assert (await owner.murmura("export first damaged")).code != 0
+
+    play(scenario)
+
+
 def test_the_next_run_starts_without_the_other_hosts_of_a_finished_pipeline():
     async def scenario(world):
         owner, member = await short_run(world, PIPELINE).start(a="", b="--follow")
