@@ -108,6 +108,22 @@ def test_a_teams_owner_exports_an_earlier_run_whose_stages_it_lacks(role):
     play(scenario)
 
 
+def test_a_host_that_joins_a_finished_pipeline_stores_its_stage():
+    async def scenario(world):
+        run = short_run(world, WITHOUT_COPIES)
+        owner, member = await run.start(a="--stage 0", b="--stage 1")
+        await world.until(lambda: owner.progress.finished and member.progress.finished)
+        await owner.output(f"export {owner.files}/model")
+        await run.join(late := world.node("c"), owner, "--stage 1")
+        await trio.sleep(30)
+        for node in (owner, member, late):
+            await node.kill()
+        await owner.output(f"export {owner.files}/again --also c")
+        assert weights(owner.files / "again") == weights(owner.files / "model")
+
+    play(scenario)
+
+
 def test_the_next_run_starts_without_the_other_hosts_of_a_finished_pipeline():
     async def scenario(world):
         owner, member = await short_run(world, PIPELINE).start(a="", b="--follow")

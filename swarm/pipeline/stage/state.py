@@ -428,6 +428,7 @@ class StageState:
 
     async def _load(self, loading: _Loading) -> None:
         """Load the assigned stage's state, and then serve."""
+        fetched_before = self.fetched_bytes
         with loading.scope:
             await trio.lowlevel.checkpoint_if_cancelled()
             if await self._fill(loading) and await self._catch_up(loading):
@@ -436,6 +437,8 @@ class StageState:
                 self._loading = None
                 self._serve()
                 self._owner.loaded()
+                if self.fetched_bytes > fetched_before:
+                    await self._store_if_final()
                 return
             await trio.lowlevel.checkpoint_if_cancelled()
             if loading.admitted.synced:
@@ -446,6 +449,12 @@ class StageState:
             self._hooks.syncing("the state could not be fetched: asking to be readmitted")
             loading.has_failed = True
             self._owner.load_failed()
+
+    async def _store_if_final(self) -> None:
+        """States are saved after a step, and no step follows one that is fetched at the run's end."""
+        for part in self.parts():
+            if part.version >= self._run_spec.training.steps:
+                await self._hooks.stepped(part)
 
     async def _fill(self, loading: _Loading) -> bool:
         """Load the stage's state of the admission step. Return False if it is unavailable."""
