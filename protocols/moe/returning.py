@@ -1,6 +1,6 @@
 """Decides what a restarted node does with the expert snapshots on its disk.
 
-- It immediately reclaims the experts that it last hosted, from the newest copy of its own state on any
+- It reclaims the experts that it last hosted, from the newest copy of its own state on any
   keeper, unless another node has continued training them. Reinitializing does not count as continuing.
 - If the versions differ by more than `LEAD_MIN`, the higher one wins, because the new host may have
   resumed from a stale snapshot. A host that does not respond is asked again.

@@ -17,7 +17,8 @@ from murmura.protocols.moe.events import (
 )
 from murmura.protocols.moe.messages import Seen
 from murmura.protocols.moe.placement import Placement
-from murmura.protocols.moe.safeguard import Safeguard
+from murmura.protocols.moe.safeguard import RECONNECT_S, Safeguard
+from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.moe.view import HostRecord
 from tests.protocols.moe.test_returning import FIRST, ME, NEXT, OTHER, SECOND, STALE, UID, offer
 
@@ -152,3 +153,16 @@ def test_a_returning_host_continues_from_a_successor_that_has_come_and_gone():
     core = core_of(saw_host=False, stored=offer(5))
     further = offer(9, host=NEXT, generation=STALE)
     assert decision(core, (ME, offer(5)), (OTHER, further)).offer == further
+
+
+@pytest.mark.parametrize(("reconnects_s", "asks_s"), [(1, 1), (6, 6), (99, RECONNECT_S)])
+def test_a_restarted_host_lets_its_keepers_reconnect_before_it_resumes(reconnects_s, asks_s):
+    theirs = ExpertUID("ffn0", (0, 1))
+    core = Placement(ME, [UID, theirs], 1, 1, 1e9, random.Random(1))
+    core.restore(0.0, {theirs: [Seen(FIRST, OTHER)]}, {UID: offer(5)})
+    core.handle(HostRecordsSeen(0.0, {}))
+    for now_s in range(1, 30):
+        core.handle(NodesSeen(now_s, {OTHER: 1} if now_s >= reconnects_s else {}))
+        if any(isinstance(effect, FindSnapshots) for effect in core.handle(Tick(now_s))):
+            break
+    assert now_s == asks_s
