@@ -15,6 +15,7 @@ from benchmarks.week.kinds import Kind, Run
 from benchmarks.week.world.node import Node
 from benchmarks.week.world.relay import Relay
 from benchmarks.week.world.world import World
+from murmura.protocols.founding import ADMISSION
 
 Setup = Literal["team", "job", "relay", "guests"]
 """Members follow a queue, exit with an export, connect through a relay, or need to be admitted."""
@@ -147,11 +148,19 @@ class Group:
         elif node.is_paused:
             await node.murmura("resume")
         elif self.has_lost_disk and "resume --force" in str(node.progress):
-            await node.murmura("resume --force")
+            await self._force(node)
         elif self._needs_invite(node) and (hosts := [n for n in self.online() if n.run]):
             await node.stop()
             await self._join(node, hosts[0])
         self.bring_back(node, stays=stays)
+
+    async def _force(self, node: Node) -> None:
+        """Follow the advice in a node's status, which may be meant for another member."""
+        finished = [each for each in self.active() if each.progress.finished]
+        if node.progress.waiting_for != ADMISSION:
+            await node.murmura("resume --force")
+        elif finished and not any(each.progress.in_run for each in self.active()):
+            await finished[0].murmura("resume --force")
 
     def _needs_invite(self, node: Node) -> bool:
         """The member that has invited it may have left before it could join."""
