@@ -11,6 +11,7 @@ import trio
 
 from murmura.node.amendments.spreading.service import Amendments
 from murmura.node.host.logs import DISPLAY
+from murmura.node.modes import info_of
 from murmura.node.participation.participation import Participation
 from murmura.node.training.service import TrainingService
 from murmura.protocols.completion import (
@@ -108,6 +109,19 @@ class Completion:
         if awaited := self._barriers.awaited:
             names = ", ".join(sorted(map(self._participation.names.name_of, awaited)))
             log.warning("no longer waiting for members that may lack the final model: %s", names)
+        await self._wait_for_own_stage()
+
+    async def _wait_for_own_stage(self) -> None:
+        """With a full disk, a stage's final state is only in its hosts' memory."""
+        run = self._participation.run
+        checkpoints = self._participation.checkpoints
+        if not (checkpoints.unwritten and info_of(run.mode).stages(run)):
+            return
+        wait_s = self._machine.config.finish_wait_s
+        log.warning("waiting up to %s for room to store this node's stage", duration(wait_s))
+        with trio.move_on_after(wait_s):
+            while checkpoints.unwritten:  # noqa: ASYNC110 - polls
+                await trio.sleep(_POLL_S)
 
     async def _pass_barriers(self, collect: Callable[[], Awaitable[None]] | None) -> bool:
         """Return False as soon as this node turns out not to be at the end."""

@@ -1,6 +1,6 @@
-"""The export that a team's owner keeps of each finished run.
+"""The export that a job or a team's queue has written at the end of a run.
 
-Of a divided model, it may be all that the node has, because the hosts have moved on to the next run.
+Of a divided model, it may be all that the node has, because the other hosts have moved on.
 """
 
 from __future__ import annotations
@@ -29,11 +29,15 @@ class CollectedModel:
     @classmethod
     def find(cls, stored: StoredRun) -> CollectedModel | None:
         """Return the export, if its files are unchanged since it was checked against the record."""
-        if not (stored.spec and stored.collected and stored.final and stored.final.export):
+        record = stored.final
+        if not (stored.spec and record and record.export and record.export_path):
             return None
-        if fingerprint(stored.collected) != stored.final.export:
-            return None
-        return cls(stored.collected, stored.spec, stored.final.sha256)
+        path = Path(record.export_path)
+        return cls(path, stored.spec, record.sha256) if fingerprint(path) == record.export else None
+
+    def has_format_of(self, path: Path, options: ExportOptions) -> bool:
+        is_converted = options.merge or options.dtype or path.suffix == PARAMETERS_SUFFIX
+        return not is_converted and is_gguf(path) == is_gguf(self.path)
 
     def copy_to(self, path: Path) -> dict[str, Any]:
         """Return the facts of `write_export`. Raises NodeError."""
@@ -42,7 +46,8 @@ class CollectedModel:
         check_destination(path, self.run)
         try:
             if path.is_dir() and any(path.iterdir()):
-                raise NodeError(f"{path} is not empty", "choose a new directory")
+                hint = f"choose a new directory, or use the final model in {self.path}"
+                raise NodeError(f"{path} is not empty", hint)
             with tempfile.TemporaryDirectory(dir=path.parent) as staging:
                 copy = Path(staging) / self.path.name
                 (shutil.copytree if self.path.is_dir() else shutil.copy)(self.path, copy)
@@ -51,7 +56,3 @@ class CollectedModel:
         except OSError as error:
             raise file_error(error, f"cannot write {path}", "choose another path") from error
         return export_facts(path, describe(self.run, self.run.training.steps), size)
-
-
-def is_default_format(path: Path, options: ExportOptions) -> bool:
-    return not (options.merge or options.dtype or is_gguf(path) or path.suffix == PARAMETERS_SUFFIX)

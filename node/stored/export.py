@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from murmura.node.errors import NodeError
-from murmura.node.export.collected import CollectedModel, is_default_format
+from murmura.node.export.collected import CollectedModel
 from murmura.node.export.destination import guard_for
 from murmura.node.export.options import (
     NEWEST_IS_BEST,
@@ -63,14 +63,14 @@ def export_last_run(
 def _export_finished(
     path: Path, runs: Sequence[StoredRun], options: ExportOptions, collected: CollectedModel
 ) -> dict[str, Any]:
-    """Prefer the checkpoints, which convert to any format, to a copy of the team's export."""
+    """Prefer the checkpoints, which convert to any format, to a copy of an earlier export."""
     guard = guard_for(path, collected.run, collected.sha256)
     guard.needs_final = True
     try:
         return export_runs(path, runs, replace(options, guard=guard), final=True)
     except NodeError as error:
-        if not is_default_format(path, options):
-            hint = f"{collected.path} has the final model in its default format"
+        if not collected.has_format_of(path, options):
+            hint = f"{collected.path} has the final model in another format"
             raise NodeError(error.reason, "; ".join(filter(None, (hint, error.hint)))) from error
     return collected.copy_to(path) | {"warnings": [f"this is a copy of {collected.path}"]}
 

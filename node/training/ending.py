@@ -153,7 +153,7 @@ class Ending:
         """Remember an export, unless the final model has changed from the one with this hash."""
         written = await trio.to_thread.run_sync(fingerprint, path)
         if self._record and self.sha256 and sha256 in ("", self.sha256):
-            await self._store(replace(self._record, export=written))
+            await self._store(replace(self._record, export=written, export_path=str(path)))
 
     @property
     def _name(self) -> str | None:

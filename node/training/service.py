@@ -453,6 +453,8 @@ class TrainingService:
             is_recorded = self._ending.sha256 and not force and facts["step"] == run.training.steps
             if not (progress.finished or is_recorded):
                 warnings.insert(0, "the run has not finished: this is not the final model")
+            elif not best and facts["step"] < run.training.steps:
+                warnings.insert(0, "this is not the final model: some of its parts are offline")
             is_scored = not (best or options.get("consensus") or merge_of(options) == "original")
             warnings += await trio.to_thread.run_sync(
                 write_credits,

@@ -28,6 +28,7 @@ class FinalRecord:
     """The hash of all trained parameters; empty until this node has seen the whole model."""
     export: Annotated[str, Size(0, 64)] = ""
     """A fingerprint of the files to which a job or the team's queue has written that model."""
+    export_path: str = ""
 
 
 def revision_of(run: RunSpec) -> bytes:

@@ -46,8 +46,6 @@ class StoredRun:
     start: StartFile | None = None
     final: FinalRecord | None = None
     """None in a run that is unfinished, or that an earlier release has finished."""
-    collected: Path | None = None
-    """The export that a team's owner has written before the next run."""
 
     @property
     def states(self) -> list[Checkpoint]:
@@ -82,12 +80,7 @@ def read_inventory(folder: Path, run_id: RunID, run: RunSpec | None) -> StoredRu
         copies=scan_copies(folder / FOLDER, run_id),
         start=_start_file(folder, run) if run else None,
         final=read_final(folder, run) if run else None,
-        collected=path if run and (path := collected_path(folder, run)).exists() else None,
     )
-
-
-def collected_path(folder: Path, run: RunSpec) -> Path:
-    return folder / ("final" if run.model.directory else "final.safetensors")
 
 
 def _start_file(folder: Path, run: RunSpec) -> StartFile | None:

@@ -12,6 +12,7 @@ from safetensors.torch import load_file
 from benchmarks.week.kinds import KINDS, Run
 from benchmarks.week.world.world import play
 from murmura.node.stored.runs import stored_runs
+from murmura.node.training.ending import Ending
 from murmura.swarm.calls import Refusal
 from murmura.swarm.export.identity import model_hash
 from murmura.swarm.pipeline.copies.transfer import Uploads
@@ -77,6 +78,8 @@ def test_the_host_of_one_stage_completes_its_job_alone_only_while_its_export_is_
     async def scenario(world):
         owner, path = await finish_jobs(world, WITHOUT_COPIES)
         final = weights(path)
+        await owner.output(f"export {owner.files}/copy")
+        assert weights(owner.files / "copy") == final
         owner.start()
         await world.until(lambda: owner.exit_code == 0, 60)
         (path / "model.safetensors").write_bytes(final[:100])
@@ -101,7 +104,7 @@ def test_a_teams_owner_exports_an_earlier_run_whose_stages_it_lacks(role):
         await world.until(lambda: owner.status().get("run", {}).get("name") == "second", 100)
         await owner.output(f"export first {owner.files}/model")
         assert weights(owner.files / "model") == weights(member.files / "model")
-        assert "default format" in (await owner.murmura("export first half --dtype float16")).stderr
+        assert "another format" in (await owner.murmura("export first half --dtype float16")).stderr
         next(owner.state_dir.glob("runs/*/final/model.safetensors")).write_bytes(b"damaged")
         assert (await owner.murmura("export first damaged")).code != 0
 
@@ -120,6 +123,57 @@ def test_a_host_that_joins_a_finished_pipeline_stores_its_stage():
             await node.kill()
         await owner.output(f"export {owner.files}/again --also c")
         assert weights(owner.files / "again") == weights(owner.files / "model")
+
+    play(scenario)
+
+
+def test_a_newcomer_says_how_a_finished_pipeline_without_a_quorum_admits_it():
+    async def scenario(world):
+        run = short_run(world, PIPELINE)
+        owner, member = await run.start(a="", b="")
+        await world.until(lambda: owner.progress.finished and member.progress.finished)
+        await owner.stop()
+        await member.kill()
+        owner.start()
+        await world.until(lambda: owner.progress.finished)
+        await owner.output(f"export {owner.files}/model")
+        await run.join(late := world.node("c"), owner)
+        await trio.sleep(60)
+        assert "resume --force" in late.progress.waiting_for
+        await owner.output("resume --force")
+        await world.until(lambda: late.progress.finished)
+        await late.output(f"export {late.files}/model")
+        assert weights(late.files / "model") == weights(owner.files / "model")
+
+    play(scenario)
+
+
+def test_a_job_with_a_full_disk_keeps_its_stage_until_there_is_room():
+    async def scenario(world):
+        flags = {name: job(world.node(name).files / "model") for name in "ab"}
+        owner, member = await short_run(world, PIPELINE).start(**flags)
+        await world.until(lambda: owner.step == 2)
+        world.disks.full.add(owner.state_dir)
+        await world.until(lambda: member.exit_code == 0)
+        await trio.sleep(30)
+        assert owner.is_running
+        world.disks.full.clear()
+        await world.until(lambda: owner.exit_code == 0, 60)
+
+    play(scenario)
+
+
+def test_an_older_copy_never_passes_for_the_model_of_a_finished_pipeline():
+    async def scenario(world):
+        owner, member, _ = await short_run(world, "pipeline").start(a="", b="", c="")
+        await world.until(lambda: owner.step == 3)
+        world.disks.full.add(member.state_dir)
+        await world.until(lambda: owner.progress.finished)
+        await member.kill()
+        await trio.sleep(15)
+        with mock.patch.object(Ending, "annotate", lambda _, live: replace(live, finished=True)):
+            export = await owner.murmura("export older")
+        assert "not the final model" in export.stderr
 
     play(scenario)
 
@@ -206,7 +260,8 @@ def test_a_job_waits_for_a_host_that_vanished_with_its_stage_of_the_last_step():
 
 def test_a_stopped_node_exports_another_model_than_the_recorded_one_only_by_force():
     async def scenario(world):
-        owner, _ = await finish_jobs(world, "collective")
+        owner, export = await finish_jobs(world, "collective")
+        export.unlink()
         (stored,) = stored_runs(owner.state_dir)
         write_final(stored.folder, stored.spec, replace(stored.final, sha256="0" * 64))
         path = owner.files / "again"

@@ -24,7 +24,6 @@ from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.invite import RUN_KEY_BYTES
 from murmura.protocols.run.traits import Feature
 from murmura.protocols.team.announcement import Announcement, EarlierRun, team_key, with_run
-from murmura.swarm.state.inventory import collected_path
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +41,8 @@ async def complete_run(participation: Participation) -> None:
         await completion.wait()
         log.warning("this node does not train, so only the members have the model of %s", run.name)
     else:
-        path = collected_path(participation.membership.folder, run)
+        name = "final" if run.model.directory else "final.safetensors"
+        path = participation.membership.folder / name
         training = await training_of(participation)
         training.expect_result(path)
         await completion.wait(partial(_store_model, participation, training, path))
