@@ -295,6 +295,7 @@ def _believes_records(self: Returning, now_s: float, memories: Any, seen: Any, o
 _NO_LEAD = (returning, "LEAD_MIN", 1 << 30)
 """Comparing versions would repair the mistake."""
 _NO_CONTEST = (Returning, "contest", lambda *_: None)
+_NO_WAIT = (Placement, "_awaits_keepers", lambda *_: False)
 _NO_SAFEGUARD = (safeguard.Safeguard, "review", lambda self, choice, *_: choice)
 """Likewise."""
 _restore = Returning.restore
@@ -322,7 +323,7 @@ SUITE: Final = (
     Planted("what goes on elsewhere is taken back", TakesBackTheNewest, ((Returning, "is_ours_still", _takes_it_anyway), _NO_LEAD, _NO_CONTEST), first_seed=1274),
     Planted("what was handed over is taken back", TakesBackTheNewest, ((Returning, "restore", _takes_all_back),)),
     Planted("a record of who died as well is believed", GoesOnWhereItWas, ((Returning, "restore", _believes_records), _NO_LEAD, _NO_SAFEGUARD, _NO_CONTEST), first_seed=178),
-    Planted("who has taken an expert over is not remembered", TakesBackTheNewest, ((Placement, "_handed_over", _forgets_successors),), first_seed=30),
+    Planted("who has taken an expert over is not remembered", TakesBackTheNewest, ((Placement, "_handed_over", _forgets_successors), _NO_WAIT), first_seed=30),
     Planted("an expert that no present node has is reinitialized", WaitsForItsHolder, ((safeguard.Safeguard, "_is_new", lambda *_: True),)),
     Planted("an isolated node adopts", WaitsForItsHolder, ((safeguard, "_is_isolated", lambda *_: False),)),
     Planted("an epoch is not drawn", OneHostPerGeneration, ((placement, "next_generation", _count_only),)),
