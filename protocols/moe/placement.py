@@ -66,7 +66,7 @@ from murmura.protocols.moe.generation import changes, next_generation, plausible
 from murmura.protocols.moe.membership import DISTRUST_S, Membership
 from murmura.protocols.moe.messages import Seen, SnapshotOffer
 from murmura.protocols.moe.returning import Returning, learn_of_successor
-from murmura.protocols.moe.safeguard import ASK_AGAIN_S, RECONNECT_S, Safeguard
+from murmura.protocols.moe.safeguard import ASK_AGAIN_S, Safeguard
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.moe.view import HostRecord
 
@@ -138,7 +138,6 @@ class Placement:
     _taking: dict[tuple[ExpertUID, int], HandOverTo] = field(default_factory=dict)
     """Handovers in flight, by generation: an expert may return and leave again before the reply."""
     _hint_s: float = -math.inf
-    _restored_s: float = field(default=-math.inf, init=False)
     _rebalance_at_s: float = 0.0
     _begun: bool = False
     _left: bool = False
@@ -163,7 +162,6 @@ class Placement:
           offers: the locally stored snapshots, including our own.
         """
         self._returning.restore(now_s, self._memory, seen, offers)
-        self._restored_s = now_s
         were_created = not self.safeguard.needs_all or all(m.epoch for m in self._memory.values())
         self.safeguard.is_trained |= were_created and any(o.version for o in offers.values())
 
@@ -351,7 +349,7 @@ class Placement:
 
     def _awaits_keepers(self, now_s: float) -> bool:
         """After a restart, the other hosts get time to reconnect: their backups may be further."""
-        if now_s >= self._restored_s + RECONNECT_S or not self.keepers:
+        if now_s >= self._returning.keepers_until_s or not self.keepers:
             return False
         others = self._memory.keys() - self._returning.ours.keys()
         hosts = {self._memory[uid].last_host for uid in others} - {None, self.me}

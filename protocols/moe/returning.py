@@ -90,6 +90,8 @@ class Returning:
     _compares_until_s: float = -math.inf
     is_exact: bool = field(default=False, kw_only=True)
     """Any lead counts, because an expert takes only one step for each step of the run."""
+    keepers_until_s: float = field(default=-math.inf, init=False)
+    """Absent keepers are awaited until then, well before other nodes would adopt our experts."""
     _contested: set[ExpertUID] = field(default_factory=set)
     """Those of `ours` that were superseded while they ran here."""
     _contested_s: dict[ExpertUID, float] = field(default_factory=dict)
@@ -118,6 +120,7 @@ class Returning:
                 self.ours[uid] = offer.epoch
                 self._versions[uid] = offer.version
                 self._generations[uid] = {offer.epoch}
+        self.keepers_until_s = now_s + RETURN_S / 4
         if seen or offers:
             self.until_s = self._compares_until_s = now_s + RETURN_S
 

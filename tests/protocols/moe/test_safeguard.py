@@ -17,7 +17,7 @@ from murmura.protocols.moe.events import (
 )
 from murmura.protocols.moe.messages import Seen
 from murmura.protocols.moe.placement import Placement
-from murmura.protocols.moe.safeguard import RECONNECT_S, Safeguard
+from murmura.protocols.moe.safeguard import Safeguard
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.moe.view import HostRecord
 from tests.protocols.moe.test_returning import FIRST, ME, NEXT, OTHER, SECOND, STALE, UID, offer
@@ -155,7 +155,7 @@ def test_a_returning_host_continues_from_a_successor_that_has_come_and_gone():
     assert decision(core, (ME, offer(5)), (OTHER, further)).offer == further
 
 
-@pytest.mark.parametrize(("reconnects_s", "asks_s"), [(1, 1), (6, 6), (99, RECONNECT_S)])
+@pytest.mark.parametrize(("reconnects_s", "asks_s"), [(1, 1), (6, 6), (99, 15)])
 def test_a_restarted_host_lets_its_keepers_reconnect_before_it_resumes(reconnects_s, asks_s):
     theirs = ExpertUID("ffn0", (0, 1))
     core = Placement(ME, [UID, theirs], 1, 1, 1e9, random.Random(1))
