@@ -158,5 +158,5 @@ class _Week:
 
 def _has_finished(node: Node) -> bool:
     if not node.is_running:
-        return node.exit_code == 0 and "--exit-when-done" in node.line
+        return node.has_ended_job
     return bool(node.progress.finished) and not node.status()["services"]["team"]["queued"]

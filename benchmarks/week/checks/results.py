@@ -95,8 +95,7 @@ class Results:
             if run is None or run.mode == "routed":
                 continue
             # `agree` has compared its export. A full disk may have refused the others' parts.
-            has_ended_job = node.exit_code == 0 and "--exit-when-done" in node.line
-            if has_final_model(node, run) or (has_ended_job and run.mode in SPLIT_MODES):
+            if has_final_model(node, run) or (node.has_ended_job and run.mode in SPLIT_MODES):
                 self._holders.add((node, run.name))
                 self._finishers.add((node, revision_of(run)))
             else:

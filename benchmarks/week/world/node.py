@@ -77,6 +77,10 @@ class Node:
         return self.daemon is not None and self.daemon.is_suspended and self.daemon.code is None
 
     @property
+    def has_ended_job(self) -> bool:
+        return self.exit_code == 0 and "--exit-when-done" in self.line
+
+    @property
     def is_paused(self) -> bool:
         return bool(self.participation and self.participation.machine.pausing.status()["paused"])
 
