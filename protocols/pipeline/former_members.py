@@ -5,7 +5,8 @@ they need may be with members that left earlier, such as the only replica of a s
 
 Rules:
   - A node listens to every peer that its records name since its oldest checkpoint. Members that left before that have
-    no matching checkpoint.
+    no matching checkpoint. A node without a checkpoint, which joined after the last step, listens to all of them: it may be
+    the only voter, and then depends on their checkpoints.
   - Former members cannot make a node abandon a history that is longer than theirs: one of them may have forced a term
     of its own while the others continued.
 """
@@ -32,7 +33,7 @@ class FormerMembers:
     """Collects the peers that have been members since a checkpoint.
 
     Args:
-      since: The record that committed the checkpoint's step. If None, there is no checkpoint, and only the last record counts.
+      since: The record that committed the checkpoint's step. If None, there is no checkpoint, and all records count.
     """
 
     def __init__(self, since: Record | None) -> None:
@@ -42,7 +43,7 @@ class FormerMembers:
 
     def add(self, record: Record) -> None:
         """Add the journal's next record. Gaps are allowed."""
-        if self._since is None or _order(record) < self._since:
+        if self._since is not None and _order(record) < self._since:
             # The preceding record still counts: its members reduced that step, and its record may have released them.
             self._named.clear()
         for peer in (*(member.peer for member in record.members), *record.let_go):

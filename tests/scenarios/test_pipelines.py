@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from dataclasses import replace
 from errno import ENOSPC
 from unittest import mock
 
@@ -231,5 +232,28 @@ def test_a_rewind_counts_the_steps_that_are_on_no_disk_yet():
         await world.until(lambda: owner.step == 6)
         assert copied_step(owner) < 6
         assert "discards 6 steps" in (await owner.murmura("amend --rewind 0")).stderr
+
+    play(scenario)
+
+
+@pytest.mark.guard
+def test_a_run_resumes_if_its_last_member_had_joined_after_the_last_step():
+    async def scenario(world):
+        kind = replace(TWO_STAGES, options=TWO_STAGES.options.replace("--stages 2", "--stages 1"))
+        run = Run(world, kind.with_keys({"training.steps": 4}))
+        (owner,) = await run.start(a="")
+        await world.until(lambda: owner.progress.finished)
+        late = world.node("b")
+        await run.join(late, owner, f"--model {owner.files}/first-base")
+        await world.until(lambda: late.progress.finished)
+        await trio.sleep(10)
+        await owner.stop()
+        await trio.sleep(10)
+        await late.stop()
+        owner.start()
+        late.start()
+        await trio.sleep(60)
+        await owner.output("amend --steps +4")
+        await world.until(lambda: owner.step == late.step == 8)
 
     play(scenario)

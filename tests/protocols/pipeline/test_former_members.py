@@ -41,6 +41,10 @@ def test_who_left_by_the_record_of_the_oldest_checkpoint_has_that_step_too() -> 
     assert named(record(2, A, let_go=(C,)), record(2, A, let_go=(C,))) == {A, C}
 
 
+def test_a_node_without_a_checkpoint_listens_to_all_its_former_members():
+    assert named(None, record(3, A, B, C), record(4, B, C), record(5, C)) == {A, B, C}
+
+
 def test_of_very_many_those_named_last_are_kept() -> None:
     former_members = FormerMembers(record(0))
     many = peer_ids(FORMER_MEMBERS_MAX + 5)
