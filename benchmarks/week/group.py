@@ -79,6 +79,11 @@ class Group:
             return [node]
         return [each for each in self.online() if (each.name in apart) == (node.name in apart)]
 
+    def waits_for_room(self, node: Node) -> bool:
+        """Tell whether a node reports that it delays a restart, which would lose unsaved results."""
+        is_delayed = node.participation and node.participation.machine.lifecycle.delay
+        return bool(is_delayed) and self.is_full(node)
+
     def is_full(self, node: Node) -> bool:
         return node.state_dir in self.world.disks.full
 

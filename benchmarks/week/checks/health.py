@@ -78,6 +78,8 @@ class Health:
         run = node.run
         if run is None or any(revision_of(each.run) != revision_of(run) for each in side):
             return False
+        if group.waits_for_room(node):
+            return False
         if run.mode in SPLIT_MODES:
             is_whole = side == group.active() == group.members and len(side) >= MEMBERS_MIN
             return is_whole and not (group.has_lost_disk or group.world.disks.full)

@@ -107,6 +107,8 @@ class Results:
         for node in group.active():
             if (node, revision_of(run_of(node, newest=True))) not in self._finishers:
                 continue
+            if group.waits_for_room(node):
+                continue
             if not node.progress.finished:
                 yield f"{node} stores the final model, and waits for {node.progress.waiting_for}"
             elif "--exit-when-done" in node.line:
