@@ -16,23 +16,22 @@ from murmura.moe.huggingface.rows import Result, Rows
 from murmura.moe.layer_host import LayerHost
 from murmura.moe.network import BACKWARD, FORWARD, Answered
 from murmura.moe.peer import ExpertPeer
+from murmura.moe.rpcs import LAYER
 from murmura.moe.spot_check import ROWS_CHECKED, SpotChecker
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.dispatch import ELSEWHERE, Absent, kind_of
-from murmura.protocols.moe.layer_calls import LAYER_SERVICE, SKIPPED, LayerCall, LayerReply
+from murmura.protocols.moe.layer_calls import SKIPPED, LayerCall, LayerReply
 from murmura.protocols.moe.messages import Output
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.protocols.schema import encode
-from murmura.protocols.untrusted import decode_untrusted
-from murmura.swarm.calls import CALL_FAILURES, Answer, CallError, Refusal, WireTensor
+from murmura.swarm.calls import CALL_FAILURES, CallError, Refusal, WireTensor
+from murmura.swarm.calls.rpc import Response
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.memory import is_device_full
 from murmura.swarm.resources import Resources
 
 log = logging.getLogger(__name__)
 
-_BYTES_PER_S_MIN: Final = 64 * 1024
 _LOOK_S: Final = 1.0
 _CHECKED_WEIGHT_MIN: Final = 0.05
 """Dividing an output by a smaller weight would magnify its rounding."""
@@ -123,13 +122,8 @@ class LayerCalls:
 
     async def _ask(self, exchange: Exchange, wires: Sequence[WireTensor]) -> None:
         caller = self.resources.caller
-        answer = await caller.call(
-            exchange.host,
-            LAYER_SERVICE,
-            encode(exchange.call),
-            wires,
-            deadline_s=self.deadline_s,
-            rate_min=_BYTES_PER_S_MIN,
+        answer = await LAYER.exchange(
+            caller, exchange.host, exchange.call, wires, timeout_s=self.deadline_s
         )
         with caller.guard.blaming(exchange.host):
             sample = await self.resources.codec.run_own(self._take_untrusted, exchange, answer)
@@ -138,9 +132,11 @@ class LayerCalls:
         if sample is not None:
             self.checker.answered(*sample)
 
-    def _take_untrusted(self, exchange: Exchange, answer: Answer) -> tuple[Answered, Tensor] | None:
+    def _take_untrusted(
+        self, exchange: Exchange, answer: Response[LayerReply]
+    ) -> tuple[Answered, Tensor] | None:
         """Store the result, and return a sample for spot checks. On the codec thread."""
-        exchange.versions = decode_untrusted(LayerReply, answer.message).versions
+        exchange.versions = answer.message.versions
         if len(exchange.versions) != len(exchange.call.experts):
             raise RemoteProtocolError("a reply must have one version per expert")
         exchange.result = self.local.codec.result_untrusted(answer.tensors, exchange.rows)

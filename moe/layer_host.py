@@ -16,12 +16,11 @@ import torch
 from torch import Tensor
 
 from murmura.moe.huggingface.rows import Result, RowCodec, Rows
+from murmura.moe.rpcs import LAYER
 from murmura.moe.server import Expert, ExpertServer, as_refusals
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.layer_calls import (
-    LAYER_LIMITS,
-    LAYER_SERVICE,
     BackwardPass,
     LayerCall,
     LayerReply,
@@ -29,8 +28,6 @@ from murmura.protocols.moe.layer_calls import (
 )
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
-from murmura.protocols.schema import encode
-from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.hosting.compute import ComputeThread
@@ -71,11 +68,11 @@ class LayerHost:
         """By layer and index."""
 
     def wire(self) -> Mapping[str, Endpoint]:
-        return {LAYER_SERVICE: Endpoint(self.answer, lambda peer: LAYER_LIMITS)}
+        return LAYER.serve(self.answer)
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @LAYER.handler
+    async def answer(self, incoming: Incoming, call: LayerCall) -> Answer:
         """Handle a peer's call. Raises Refusal, RemoteProtocolError."""
-        call = decode_untrusted(LayerCall, incoming.message)
         if call.layer >= len(self.uids) or max(call.experts) >= len(self.uids[call.layer]):
             raise RemoteProtocolError("that expert is not part of this run")
         if call.backward is not None and self._is_faulty(incoming.peer):
@@ -110,7 +107,7 @@ class LayerHost:
         self, experts: Sequence[Expert], call: LayerCall, wires: Sequence[WireTensor]
     ) -> Answer:
         reply, result = self._apply(experts, call, self.codec.rows_untrusted(wires, call))
-        return Answer(encode(reply), self.codec.encode_result(result))
+        return LAYER.answer(reply, self.codec.encode_result(result))
 
     def _apply(
         self, experts: Sequence[Expert], call: LayerCall, rows: Rows

@@ -8,14 +8,11 @@ from typing import Final, TypeVar
 
 import trio
 
-from murmura.protocols.errors import RemoteProtocolError
+from murmura.moe.rpcs import MEMBERS
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.result.messages import (
-    MEMBERS_SERVICE,
     Message,
     Report,
-    decode_message_untrusted,
-    encode_message,
 )
 from murmura.swarm.calls import CALL_FAILURES, Caller
 
@@ -25,7 +22,6 @@ Reply = TypeVar("Reply", bound=Message)
 
 LOOK_S: Final = 0.5
 _EVERY_S: Final = 5.0
-_CALL_S: Final = 10.0
 _SILENT_S: Final = 20.0
 """A member's last report counts for this long."""
 _ASKED_MAX: Final = 64
@@ -88,16 +84,11 @@ class Members:
             self._heard[peer] = trio.current_time(), report
 
     async def ask(
-        self, peer: PeerID, message: Message, shape: type[Reply], deadline_s: float = _CALL_S
+        self, peer: PeerID, message: Message, shape: type[Reply], deadline_s: float | None = None
     ) -> Reply | None:
+        rpc = MEMBERS.replying(MEMBERS.reply.only(shape))
         try:
-            answer = await self._caller.call(
-                peer, MEMBERS_SERVICE, encode_message(message), deadline_s=deadline_s
-            )
-            with self._caller.guard.blaming(peer):
-                if isinstance(reply := decode_message_untrusted(answer.message), shape):
-                    return reply
-                raise RemoteProtocolError(f"the reply must be {shape.__name__}")
+            return await rpc.ask(self._caller, peer, message, timeout_s=deadline_s)
         except CALL_FAILURES as error:
             log.debug("no reply from a member: peer=%s reason=%s", peer, error)
             return None

@@ -43,11 +43,10 @@ from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.records import run_key
 from murmura.protocols.shown import counted
-from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import Answer, Incoming, Refusal
-from murmura.swarm.calls.endpoints import SHORT, Endpoint
+from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.gossip.peer import GOSSIP_SERVICE
+from murmura.swarm.gossip.peer import GOSSIP
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.mode import (
     ExportRefusedError,
@@ -63,6 +62,7 @@ from murmura.swarm.resources import Resources
 from murmura.swarm.state.initial import InitialState
 from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 from murmura.swarm.state.part import Part
+from murmura.swarm.state.rpcs import STATE
 from murmura.swarm.state.snapshot import Snapshot
 from murmura.swarm.state.transfer import Snapshots as StateService
 from murmura.swarm.whole_model.out_of_memory import LEAVE_S
@@ -140,8 +140,8 @@ class MoeMode:
             **(self._layer_host or self._peer).wire(),
             **self._placing.wire(),
             **(self._outcome.wire() if self._outcome else {}),
-            STATE_SERVICE: Endpoint(self._answer_state, lambda peer: SHORT),
-            GOSSIP_SERVICE: Endpoint(self._answer_gossip, self._gossip_limits),
+            **STATE.serve(self._answer_state),
+            **GOSSIP.serve(self._answer_gossip, limits_for=self._gossip_limits),
         }
         return self._initial.beside(wire) if self._initial is not None else wire
 

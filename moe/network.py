@@ -18,20 +18,18 @@ import trio
 from torch import Tensor
 
 from murmura.moe.bridge import Bridge
+from murmura.moe.rpcs import EXPERT
 from murmura.moe.search import ExpertSearch
 from murmura.moe.server import ExpertServer, answer_rows_untrusted
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.dispatch import ELSEWHERE, Absent, Dispatch, kind_of
 from murmura.protocols.moe.messages import (
-    EXPERT_SERVICE,
     Backward,
     Forward,
     Message,
     Output,
     Stepped,
-    decode_message_untrusted,
-    encode_message,
 )
 from murmura.protocols.moe.result.setbacks import SeenVersions
 from murmura.protocols.moe.uid import ExpertUID, Grid
@@ -305,18 +303,15 @@ class RemoteExperts:
         began_s = trio.current_time()
         self.asked += 1
         try:
-            answer = await self._caller.call(
+            answer = await EXPERT.exchange(
+                self._caller,
                 peer,
-                EXPERT_SERVICE,
-                encode_message(message),
+                message,
                 [to_wire(tensor) for tensor in tensors],
-                deadline_s=self.dispatch.deadline_s(peer, kind),
+                timeout_s=self.dispatch.deadline_s(peer, kind),
             )
             with self._caller.guard.blaming(peer):
-                said = decode_message_untrusted(answer.message)
                 rows = answer_rows_untrusted(answer.tensors, tensors[0], row)
-                if not isinstance(said, Output | Stepped):
-                    raise RemoteProtocolError("an expert's response must be Output or Stepped")
         except CallError as error:
             why: Absent = "elsewhere" if error.code in ELSEWHERE else "busy"
             self._absent(peer, uid, why, error)
@@ -328,7 +323,7 @@ class RemoteExperts:
             self._absent(peer, uid, "wrong", error)
             return None
         self.dispatch.answered(peer, kind, trio.current_time() - began_s)
-        return said, rows
+        return answer.message, rows
 
     def _absent(self, peer: PeerID, uid: ExpertUID, why: Absent, error: Exception) -> None:
         log.debug("expert call failed: expert=%s peer=%s why=%s reason=%s", uid, peer, why, error)

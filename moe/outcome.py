@@ -14,28 +14,25 @@ from murmura.moe.leaving import Leaving
 from murmura.moe.members import LOOK_S, Members
 from murmura.moe.missing import MissingExperts
 from murmura.moe.result_store import ResultStore
+from murmura.moe.rpcs import FINAL_PARTS, MEMBERS
 from murmura.moe.training import TrunkTraining
 from murmura.protocols.answers import Answers
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.messages import SnapshotOffer
 from murmura.protocols.moe.result.messages import (
-    FINAL_SERVICE,
-    MEMBERS_SERVICE,
     Deposit,
     Deposited,
     FinalWanted,
     Message,
     NotesWanted,
     Report,
-    decode_message_untrusted,
-    encode_message,
 )
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.shown import counted
 from murmura.swarm.answers.stored import stored_answers
-from murmura.swarm.calls import Answer, Incoming, Refusal
-from murmura.swarm.calls.endpoints import SHORT, Endpoint
+from murmura.swarm.calls import Incoming, Refusal
+from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.mode import NotReadyError, Progress
 from murmura.swarm.state.final import revision_of
 
@@ -267,10 +264,7 @@ class Outcome:
     # --- the members' requests ---
 
     def wire(self) -> Mapping[str, Endpoint]:
-        return {
-            MEMBERS_SERVICE: Endpoint(self._answer, lambda peer: SHORT),
-            FINAL_SERVICE: Endpoint(self.ending.parts.given.answer, lambda peer: SHORT),
-        }
+        return MEMBERS.serve(self._answer) | FINAL_PARTS.serve(self.ending.parts.given.answer)
 
     def _report(self) -> Report:
         return Report(
@@ -283,9 +277,9 @@ class Outcome:
             notes=self.missing.digest,
         )
 
-    async def _answer(self, incoming: Incoming) -> Answer:
-        reply = await self._reply(incoming.peer, decode_message_untrusted(incoming.message))
-        return Answer(encode_message(reply))
+    @MEMBERS.handler
+    async def _answer(self, incoming: Incoming, message: Message) -> Message:
+        return await self._reply(incoming.peer, message)
 
     async def _reply(self, peer: PeerID, request: Message) -> Message:
         match request:

@@ -24,12 +24,13 @@ from murmura.moe.disk import (
 from murmura.moe.losses import Losses
 from murmura.moe.peer import ExpertPeer
 from murmura.moe.replicating import ReplicaPlacing
+from murmura.moe.rpcs import PLACEMENT
 from murmura.moe.server import Expert, build_expert
 from murmura.moe.snapshots import ExpertSnapshots
 from murmura.moe.spot_check import SpotChecker
 from murmura.protocols.core import DrainWanted
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.frames import Limits, TensorSpec
+from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.events import (
     Adopt,
@@ -62,7 +63,6 @@ from murmura.protocols.moe.events import (
 )
 from murmura.protocols.moe.membership import DISTRUST_S
 from murmura.protocols.moe.messages import (
-    EXPERTS_SERVICE,
     Alive,
     HandOver,
     Keep,
@@ -76,8 +76,6 @@ from murmura.protocols.moe.messages import (
     Snapshots,
     SnapshotWanted,
     Taken,
-    decode_message_untrusted,
-    encode_message,
     uid_untrusted,
 )
 from murmura.protocols.moe.placement import TICK_S, Placement
@@ -90,7 +88,6 @@ from murmura.protocols.replies import ErrorCode
 from murmura.protocols.run import OptimizerSpec
 from murmura.swarm.calls import (
     CALL_FAILURES,
-    Answer,
     Caller,
     CallError,
     Incoming,
@@ -108,7 +105,7 @@ from murmura.swarm.state.transfer import Fetch, FetchedState, FetchError
 
 log = logging.getLogger(__name__)
 
-_CONTROL: Final = Limits(header_bytes_max=16 * 1024, body_bytes_max=0, tensors_max=0)
+
 _ASK_S: Final = 5.0
 _PROBE_S: Final = 3.0
 _PROBES: Final = 2
@@ -268,7 +265,7 @@ class ExpertPlacing:
         return self._nursery is not None
 
     def wire(self) -> Mapping[str, Endpoint]:
-        return {EXPERTS_SERVICE: Endpoint(self.answer, lambda peer: _CONTROL)}
+        return PLACEMENT.serve(self.answer)
 
     # --- events from the mode ---
 
@@ -623,11 +620,7 @@ class ExpertPlacing:
     ) -> Message | ErrorCode | None:
         """Return the response, the code of a refusal, or None if there is neither."""
         try:
-            answer = await self._caller.call(
-                peer, EXPERTS_SERVICE, encode_message(message), deadline_s=deadline_s
-            )
-            with self._caller.guard.blaming(peer):
-                return decode_message_untrusted(answer.message)
+            return await PLACEMENT.ask(self._caller, peer, message, timeout_s=deadline_s)
         except CallError as error:
             log.debug("request refused: peer=%s code=%s", peer, error.code)
             return error.code
@@ -638,12 +631,12 @@ class ExpertPlacing:
 
     # --- request handlers ---
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @PLACEMENT.handler
+    async def answer(self, incoming: Incoming, message: Message) -> Message:
         """Handle a call to the `experts` service. Raises Refusal, RemoteProtocolError."""
-        message = decode_message_untrusted(incoming.message)
         match message:
             case Probe():
-                return Answer(encode_message(Alive()))
+                return Alive()
             case SnapshotWanted():
                 uid = uid_untrusted(message.uid)
                 last = None
@@ -651,19 +644,19 @@ class ExpertPlacing:
                 if incoming.peer not in self.core.membership.false_until_s:
                     is_exact = self.core.safeguard.needs_all
                     last = await self.snapshots.recent_offer(uid, is_exact=is_exact)
-                return Answer(encode_message(Snapshots(last, tuple(self.core.seen(uid)))))
+                return Snapshots(last, tuple(self.core.seen(uid)))
             case Keep(offer):
-                return Answer(encode_message(Kept(await self._keep(incoming.peer, offer))))
+                return Kept(await self._keep(incoming.peer, offer))
             case ReplicaWanted(offer):
                 uid = self._offer_untrusted(incoming.peer, offer)
                 taken = await self.replicas.offered(incoming.peer, uid, offer)
-                return Answer(encode_message(Taken(taken)))
+                return Taken(taken)
             case ReplicaOver():
                 self.replicas.released(incoming.peer, message)
-                return Answer(encode_message(Alive()))
+                return Alive()
             case HandOver(offer):
                 generation = await self._take_over(incoming.peer, offer)
-                return Answer(encode_message(Taken(generation > 0, generation)))
+                return Taken(generation > 0, generation)
             case _:
                 raise RemoteProtocolError(f"{type(message).__name__} is not a request")
 

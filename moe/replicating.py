@@ -16,6 +16,7 @@ import trio
 from torch import Tensor
 
 from murmura.moe.peer import ExpertPeer
+from murmura.moe.rpcs import AVERAGE
 from murmura.moe.server import Expert
 from murmura.protocols.core import DrainWanted
 from murmura.protocols.errors import RemoteProtocolError
@@ -23,7 +24,6 @@ from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.dispatch import NORM_FACTOR
 from murmura.protocols.moe.messages import (
-    EXPERT_SERVICE,
     Average,
     Averaged,
     Message,
@@ -31,8 +31,6 @@ from murmura.protocols.moe.messages import (
     ReplicaWanted,
     SnapshotOffer,
     Taken,
-    decode_message_untrusted,
-    encode_message,
     uid_untrusted,
 )
 from murmura.protocols.moe.replicas import (
@@ -79,7 +77,6 @@ _SMOOTHED: Final = 0.2
 """Smoothing factor: the latest second's weight in an expert's share of compute time."""
 _REPLICA_S: Final = 30.0
 """Time allowed for a replica to fetch and build the expert."""
-_AVERAGE_S: Final = 30.0
 _RELEASE_S: Final = 3.0
 
 
@@ -275,7 +272,7 @@ class ReplicaPlacing:
         except NonFiniteError as error:
             raise RemoteProtocolError("a replica's parameters are not finite") from error
         self.feed(AverageAsked(trio.current_time(), uid, incoming.peer))
-        return Answer(encode_message(Averaged(generation)), [to_wire(mean)])
+        return AVERAGE.answer(Averaged(generation), [to_wire(mean)])
 
     def _blend(
         self, expert: Expert, theirs: Tensor, rows: int, key: tuple[ExpertUID, int, PeerID]
@@ -344,16 +341,9 @@ class ReplicaPlacing:
             return False
         key = uid, generation, host
         sent, total = await self._compute.run_own(_flat_and_rows, expert)
-        answer = await self._caller.call(
-            host,
-            EXPERT_SERVICE,
-            encode_message(Average(str(uid), generation, total - self._rows.get(key, 0))),
-            [to_wire(sent)],
-            deadline_s=_AVERAGE_S,
-        )
+        request = Average(str(uid), generation, total - self._rows.get(key, 0))
+        answer = await AVERAGE.exchange(self._caller, host, request, [to_wire(sent)])
         with self._caller.guard.blaming(host):
-            if not isinstance(decode_message_untrusted(answer.message), Averaged):
-                raise RemoteProtocolError("the response to an averaging request must be Averaged")
             mean = _flat_untrusted(answer.tensors, expert)
         # Progress made in the meantime is kept.
         await self._compute.run_own(expert.hosted.move, mean - sent)

@@ -22,18 +22,17 @@ import outcome
 import torch
 from torch import Tensor, nn
 
+from murmura.moe.rpcs import EXPERT
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import Limits, TensorSpec
 from murmura.protocols.moe.admission import judge_call, judge_gradient
 from murmura.protocols.moe.messages import (
-    EXPERT_SERVICE,
     Average,
     Backward,
     Forward,
+    Message,
     Output,
     Stepped,
-    decode_message_untrusted,
-    encode_message,
     uid_untrusted,
 )
 from murmura.protocols.moe.uid import ExpertUID
@@ -146,7 +145,7 @@ class ExpertServer:
 
     def wire(self) -> Mapping[str, Endpoint]:
         """Return the service `expert`."""
-        return {EXPERT_SERVICE: Endpoint(self.answer, lambda peer: self._limits)}
+        return EXPERT.serve(self.answer, limits_for=lambda peer: self._limits)
 
     def add(
         self,
@@ -179,9 +178,9 @@ class ExpertServer:
 
     # --- answering ---
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @EXPERT.handler
+    async def answer(self, incoming: Incoming, message: Message) -> Answer:
         """Handle a call to the `expert` service. Raises Refusal, RemoteProtocolError."""
-        message = decode_message_untrusted(incoming.message)
         tensors = incoming.tensors
         match message:
             case Forward():
@@ -190,7 +189,7 @@ class ExpertServer:
                     raise RemoteProtocolError("a forward call must have one tensor")
                 x = _rows_untrusted(tensors[0], expert.row, expert.dtype)
                 y, output = await self.forward(expert, x)
-                return Answer(encode_message(output), [to_wire(y)])
+                return EXPERT.answer(output, [to_wire(y)])
             case Backward():
                 expert = self._expert(uid_untrusted(message.uid), message.epoch)
                 if len(tensors) != 2:
@@ -202,7 +201,7 @@ class ExpertServer:
                 grad_x, stepped = await self.backward(
                     expert, x, grad_y, generation=message.epoch, version=message.version
                 )
-                return Answer(encode_message(stepped), [to_wire(grad_x)])
+                return EXPERT.answer(stepped, [to_wire(grad_x)])
             case Average() if self.averaging is not None:
                 return await self.averaging(incoming, message)
             case _:

@@ -335,3 +335,11 @@ def test_only_entry_points_import_the_composition_root() -> None:
         and any(name.startswith("node.assembly") for name in _imports(path))
     }
     assert importers == {"node/cli/commands/run.py", "node/script/join.py"}
+
+
+def test_calls_between_peers_are_declared() -> None:
+    """An `Rpc` decodes each message and blames its sender, which a bare call leaves to its user."""
+    for path in _modules(*PACKAGES):
+        if path.parent != ROOT / "swarm/calls":
+            bare = re.search(r"caller\.(call|cast|cast_nowait)\(", path.read_text("utf-8"))
+            assert not bare, f"{path.relative_to(ROOT)} uses {bare[0]}"

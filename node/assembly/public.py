@@ -2,37 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
 from murmura.node.participation.participation import Participation
-from murmura.node.participation.public_status import public_status
+from murmura.node.participation.public_status import detailed_status, public_status
 from murmura.node.reachability.punching import Punching
 from murmura.node.reachability.reaching import DialBack
-from murmura.node.training.helping import answer_begin
+from murmura.node.reachability.rpcs import INTRODUCE, PUNCH, REACH
+from murmura.node.training.helping import BEGIN, answer_begin
 from murmura.protocols.contributions.report import REPORT_BYTES_MAX
 from murmura.protocols.frames import Limits
 from murmura.protocols.handshake import check_hello, protocol_of
-from murmura.protocols.helping import BEGIN_SERVICE
 from murmura.protocols.ids import PeerID
-from murmura.protocols.punching import INTRODUCE_SERVICE, PUNCH_SERVICE
-from murmura.protocols.reach import REACH_SERVICE
 from murmura.protocols.replies import ErrorReply, Hello
 from murmura.protocols.run.public import (
-    CONTRIBUTIONS_REQUEST,
-    RUN_SERVICE,
     STATUS_SERVICE,
     PublicStatus,
 )
-from murmura.protocols.schema import encode
 from murmura.swarm.calls import Answer, Incoming, Refusal
 from murmura.swarm.calls import Service as WireService
+from murmura.swarm.calls.endpoints import TINY
+from murmura.swarm.files.giving import FILES
 from murmura.swarm.files.manifests import FILES_SERVICE
+from murmura.swarm.public_rpcs import RUN, STATUS
 from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 
-_SMALL: Final = Limits(header_bytes_max=4096, body_bytes_max=0, tensors_max=0)
-"""Requests from non-members are only a few bytes."""
 _REPORTS: Final = Limits(header_bytes_max=REPORT_BYTES_MAX, body_bytes_max=0, tensors_max=0)
 _CHUNKS: Final = Limits(header_bytes_max=4096, body_bytes_max=MANIFEST_BYTES_MAX, tensors_max=1)
 """Limits for responses."""
@@ -41,24 +36,24 @@ _CHUNKS: Final = Limits(header_bytes_max=4096, body_bytes_max=MANIFEST_BYTES_MAX
 async def serve_public(participation: Participation, punching: Punching) -> None:
     """Register these services with the host."""
     machine = participation.machine
-    answers: dict[str, Callable[[Incoming], Awaitable[Answer]]] = {
-        STATUS_SERVICE: partial(_answer_status, participation),
-        RUN_SERVICE: participation.joining.answer_run,
-        REACH_SERVICE: DialBack(machine.direct_peers, relays=machine.config.relay).answer,
-        INTRODUCE_SERVICE: punching.answer_introduce,
-        BEGIN_SERVICE: partial(answer_begin, machine.services),
-        PUNCH_SERVICE: punching.answer_punch,
-        FILES_SERVICE: partial(_answer_files, participation),
-    }
-    for name, answer in answers.items():
+    wire = (
+        STATUS.serve(partial(_answer_status, participation))
+        | RUN.serve(participation.joining.answer_run)
+        | REACH.serve(DialBack(machine.direct_peers, relays=machine.config.relay).answer)
+        | INTRODUCE.serve(punching.answer_introduce)
+        | BEGIN.serve(partial(answer_begin, machine.services))
+        | PUNCH.serve(punching.answer_punch)
+        | FILES.serve(partial(_answer_files, participation))
+    )
+    for name, endpoint in wire.items():
         for_anybody = name == STATUS_SERVICE
         await WireService(
             machine.host,
             name,
-            answer=answer,
+            answer=endpoint.answer,
             accept=_anybody if for_anybody else partial(_refusal, participation, service=name),
-            limits={FILES_SERVICE: _CHUNKS, STATUS_SERVICE: _REPORTS}.get(name, _SMALL),
-            limits_for=lambda peer: _SMALL,
+            limits={FILES_SERVICE: _CHUNKS, STATUS_SERVICE: _REPORTS}.get(name, TINY),
+            limits_for=endpoint.limits_for,
             guard=machine.guard,
             rates=machine.rates,
             for_anybody=for_anybody,
@@ -90,11 +85,11 @@ async def _answer_files(participation: Participation, incoming: Incoming) -> Ans
     return await participation.transfers.given.answer(incoming)
 
 
-async def _answer_status(participation: Participation, incoming: Incoming) -> Answer:
+@STATUS.handler
+async def _answer_status(
+    participation: Participation, incoming: Incoming, is_detailed: bool
+) -> PublicStatus:
     private = participation.membership.run_key is not None
     if private and _refusal(participation, incoming.peer, incoming.hello, STATUS_SERVICE):
-        return Answer(encode(PublicStatus()))
-    status = encode(public_status(participation))
-    if incoming.message == CONTRIBUTIONS_REQUEST:
-        status["contributions"] = encode(participation.contributions)
-    return Answer(status)
+        return PublicStatus()
+    return detailed_status(participation) if is_detailed else public_status(participation)

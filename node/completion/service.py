@@ -23,21 +23,22 @@ from murmura.protocols.completion import (
     report_untrusted,
 )
 from murmura.protocols.divergence import HALTED
+from murmura.protocols.formats import Format, flag
 from murmura.protocols.ids import PeerID
 from murmura.protocols.lifecycle import LifecycleState
-from murmura.protocols.run.public import STATUS_SERVICE, public_status_untrusted
-from murmura.protocols.schema import encode
 from murmura.protocols.shown import counted, duration
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
-from murmura.swarm.calls.endpoints import SHORT, Endpoint, Endpoints
+from murmura.swarm.calls.endpoints import SHORT, Endpoints
+from murmura.swarm.calls.rpc import Rpc
+from murmura.swarm.public_rpcs import BRIEF, STATUS
 
 log = logging.getLogger(__name__)
 
 _POLL_S: Final = 1.0
 _IDLE_POLL_S: Final = 10.0
 """For a node that does not train, which has to ask throughout the run."""
-_CALL_S: Final = 20.0
-"""A member does not answer while it loads torch."""
+COMPLETION: Final = Rpc(SERVICE, flag(REQUEST, {}), Format(report_untrusted), timeout_s=20.0)
+"""Patient, because a member does not answer while it loads torch."""
 _ASKED_MAX: Final = 64
 
 
@@ -64,7 +65,7 @@ class Completion:
         )
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        await self._endpoints.open({SERVICE: Endpoint(self._answer)})
+        await self._endpoints.open(COMPLETION.serve(self._answer))
         task_status.started()
         await trio.sleep_forever()
 
@@ -183,11 +184,12 @@ class Completion:
             final=self.final_sha256,
         )
 
-    async def _answer(self, incoming: Incoming) -> Answer:
-        report = encode(self._report())
-        if incoming.message != REQUEST:
-            del report["final"]
-        return Answer(report)
+    @COMPLETION.handler
+    async def _answer(self, incoming: Incoming, wants_final: bool) -> Answer:
+        answer = COMPLETION.answer(self._report())
+        if not wants_final:
+            del answer.message["final"]
+        return answer
 
     async def _ask_members(self) -> None:
         """A member that is connected but silent keeps its last report."""
@@ -201,12 +203,10 @@ class Completion:
     async def _ask(self, peer: PeerID) -> None:
         caller = self._participation.caller
         with suppress(*CALL_FAILURES):
-            answer = await caller.call(peer, SERVICE, REQUEST, deadline_s=_CALL_S)
-            self._reports[peer] = report_untrusted(answer.message)
+            self._reports[peer] = await COMPLETION.ask(caller, peer, request=True)
             return
         with suppress(*CALL_FAILURES):  # an earlier release tells only its step
-            answer = await caller.call(peer, STATUS_SERVICE, {}, deadline_s=_CALL_S)
-            status = public_status_untrusted(answer.message)
+            status = await STATUS.ask(caller, peer, BRIEF, timeout_s=COMPLETION.timeout_s)
             run = self._participation.run
             if status.run == run.run_id:
                 is_at_end = (status.step or 0) >= run.training.steps

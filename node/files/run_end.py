@@ -5,7 +5,6 @@ Members may lie. That only makes the node ask for the final model, which its mod
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final
 
 import trio
@@ -13,13 +12,11 @@ import trio
 from murmura.node.files.transfers import Transfers
 from murmura.node.modes import info_of
 from murmura.node.run.checkpoints import Checkpoints
-from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
-from murmura.protocols.run.public import STATUS_SERVICE, public_status_untrusted
-from murmura.swarm.calls import CALL_FAILURES
+from murmura.swarm.public_rpcs import BRIEF, STATUS
 
 _ASKED_MAX: Final = 8
-_CALL_S: Final = 5.0
+
 _POLL_S: Final = 3.0
 
 
@@ -53,18 +50,7 @@ class RunEnd:
     async def _is_reported(self) -> bool:
         """Tell whether at least half of the members that answer are at the last step."""
         peers = list(await self._transfers.host.peers())
-        steps: list[int] = []
-
-        async def ask(peer: PeerID) -> None:
-            with suppress(*CALL_FAILURES):
-                answer = await self._transfers.caller.call(
-                    peer, STATUS_SERVICE, {}, deadline_s=_CALL_S
-                )
-                status = public_status_untrusted(answer.message)
-                if status.run == self._run.run_id and status.in_run and status.step:
-                    steps.append(status.step)
-
-        async with trio.open_nursery() as nursery:
-            for peer in self._transfers.rng.sample(peers, min(_ASKED_MAX, len(peers))):
-                nursery.start_soon(ask, peer)
+        asked = self._transfers.rng.sample(peers, min(_ASKED_MAX, len(peers)))
+        statuses = (await STATUS.ask_all(self._transfers.caller, asked, BRIEF)).values()
+        steps = [s.step for s in statuses if s.run == self._run.run_id and s.in_run and s.step]
         return 2 * steps.count(self._run.training.steps) >= len(steps) > 0

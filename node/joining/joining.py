@@ -37,20 +37,19 @@ from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.ports import DirectoryRecord, PeerUnreachableError
 from murmura.protocols.run import UnknownRunError
 from murmura.protocols.run.public import (
-    RUN_SERVICE,
     RunReply,
     RunRequest,
-    run_reply_untrusted,
 )
 from murmura.protocols.schema import SchemaError, Size, decode, encode
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Refusal
+from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Refusal
+from murmura.swarm.public_rpcs import RUN
 
 log = logging.getLogger(__name__)
 
 DIAL_S: Final = 10.0
 """Timeout per address. Dials are concurrent, so an unreachable address costs only this."""
 DIALS_AT_ONCE: Final = 8
-ASK_S: Final = 10.0
+
 """Timeout of a small request to a peer that has just responded."""
 COUNT_EVERY_S: Final = 10.0
 """Interval between peer counts. With `isolated_after_s`, it bounds the time to detect isolation."""
@@ -163,14 +162,15 @@ class Joining:
             ],
         }
 
-    async def answer_run(self, incoming: Incoming) -> Answer:
+    @RUN.handler
+    async def answer_run(self, incoming: Incoming, request: RunRequest) -> RunReply:
         """Serve the run file to a member or invite holder."""
         if self._introductions.is_new_to(incoming.peer, trio.current_time()):
             self._machine.duplicate.look()  # refreshes members and reintroduces us
         spec = self._membership.original
         if spec is None:
             raise Refusal("busy", "this node is still joining and has no run file yet", 2.0)
-        return Answer(encode(RunReply(canonical=spec.canonical_bytes())))
+        return RunReply(canonical=spec.canonical_bytes())
 
     @property
     def _key(self) -> str:
@@ -278,10 +278,9 @@ class Joining:
         machine.lifecycle.peers_counted(len(await machine.host.peers()))
 
     async def _ask_for_run(self, peer: PeerID) -> RunReply:
-        request = encode(RunRequest())
-        answer = await self._caller.call(peer, RUN_SERVICE, request, deadline_s=ASK_S)
+        reply = await RUN.ask(self._caller, peer, RunRequest())
         self._introductions.made(peer, trio.current_time())
-        return run_reply_untrusted(answer.message)
+        return reply
 
     async def _count_peers(self) -> None:
         """Report how many connections there are, for the isolation clock."""

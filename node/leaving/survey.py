@@ -15,11 +15,12 @@ from murmura.node.leaving.holdings import Holdings
 from murmura.node.participation.participation import Participation
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.leaving import Patience, model_holders, stays
-from murmura.protocols.run.public import STATUS_SERVICE, PublicStatus, public_status_untrusted
-from murmura.protocols.schema import encode
+from murmura.protocols.run.public import PublicStatus
 from murmura.protocols.state_calls import StateCall
 from murmura.swarm.calls import CALL_FAILURES
-from murmura.swarm.files.manifests import FILES_SERVICE, VERSION
+from murmura.swarm.files.giving import FILES
+from murmura.swarm.files.manifests import VERSION
+from murmura.swarm.public_rpcs import BRIEF, STATUS
 
 _CALL_S: Final = 20.0
 _POLL_S: Final = 1.0
@@ -60,19 +61,12 @@ async def survey(participation: Participation, held: Holdings) -> Findings:
 
 
 async def _staying(participation: Participation) -> dict[PeerID, PublicStatus]:
-    members = {}
-
-    async def ask(peer: PeerID) -> None:
-        with suppress(*CALL_FAILURES):
-            answer = await participation.caller.call(peer, STATUS_SERVICE, {}, deadline_s=_CALL_S)
-            status = public_status_untrusted(answer.message)
-            if status.run == participation.run.run_id and stays(status):
-                members[peer] = status
-
-    async with trio.open_nursery() as nursery:
-        for peer in (await participation.transfers.shuffled_peers())[:_ASKED_MAX]:
-            nursery.start_soon(ask, peer)
-    return members
+    asked = (await participation.transfers.shuffled_peers())[:_ASKED_MAX]
+    statuses = await STATUS.ask_all(participation.caller, asked, BRIEF, timeout_s=_CALL_S)
+    run = participation.run.run_id
+    return {
+        peer: status for peer, status in statuses.items() if status.run == run and stays(status)
+    }
 
 
 async def _ask_for_files(
@@ -80,9 +74,7 @@ async def _ask_for_files(
 ) -> None:
     for sha256 in held.files:
         if sha256 not in served:
-            call = encode(StateCall(part=sha256, version=VERSION))
+            call = StateCall(part=sha256, version=VERSION)
             with suppress(*CALL_FAILURES):
-                await participation.transfers.caller.call(
-                    peer, FILES_SERVICE, call, deadline_s=_CALL_S
-                )
+                await FILES.ask(participation.transfers.caller, peer, call, timeout_s=_CALL_S)
                 served[sha256] = peer

@@ -10,8 +10,9 @@ import trio
 
 from murmura.node.machine.machine import Machine
 from murmura.protocols.ids import PeerID
-from murmura.protocols.run.public import STATUS_SERVICE, PublicStatus, public_status_untrusted
+from murmura.protocols.run.public import PublicStatus
 from murmura.swarm.calls import CALL_FAILURES, Caller
+from murmura.swarm.public_rpcs import BRIEF, STATUS
 
 log = logging.getLogger(__name__)
 
@@ -28,8 +29,7 @@ ASK_S: Final = 10.0
 async def compare_clocks(machine: Machine, caller: Caller, peer: PeerID) -> PublicStatus:
     """Request a peer's status and record its clock. Raises one of CALL_FAILURES."""
     sent_s = machine.clock.unix_s()
-    answer = await caller.call(peer, STATUS_SERVICE, {}, deadline_s=ASK_S)
-    status = public_status_untrusted(answer.message)
+    status = await STATUS.ask(caller, peer, BRIEF, timeout_s=ASK_S)
     if status.time_s is not None:
         machine.skew.observe(
             peer,

@@ -23,12 +23,9 @@ from murmura.protocols.contributions.ledger import LedgerState, Terms
 from murmura.protocols.contributions.report import REPORTED_MAX, Report, summarize
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.public import (
-    CONTRIBUTIONS_REQUEST,
-    STATUS_SERVICE,
     DetailedStatus,
-    public_status_untrusted,
 )
-from murmura.swarm.calls import CALL_FAILURES
+from murmura.swarm.public_rpcs import DETAILED, STATUS
 
 log = logging.getLogger(__name__)
 
@@ -177,24 +174,12 @@ async def ask_members(participation: Participation) -> None:
             asked = await resolve_name(same_lineage)(
                 caller, asked, section, participation.progress().role
             )
-    reports: dict[PeerID, Report] = {}
-    async with trio.open_nursery() as nursery:
-        for peer in asked:
-            nursery.start_soon(_ask, participation, peer, reports)
+    replies = await STATUS.ask_all(participation.caller, asked, DETAILED, timeout_s=_TIMEOUT_S)
+    reports = {
+        peer: status.contributions
+        for peer, status in replies.items()
+        if status.run == participation.membership.run_id and isinstance(status, DetailedStatus)
+    }
     if switches == participation.ledger.switches:
         participation.ledger.advance(participation.progress().step or 0)
         participation.ledger.merge_untrusted(reports)
-
-
-async def _ask(participation: Participation, peer: PeerID, reports: dict[PeerID, Report]) -> None:
-    try:
-        answer = await participation.caller.call(
-            peer, STATUS_SERVICE, CONTRIBUTIONS_REQUEST, deadline_s=_TIMEOUT_S
-        )
-        with participation.machine.guard.blaming(peer):
-            status = public_status_untrusted(answer.message)
-    except CALL_FAILURES as error:
-        log.debug("no report of contributions: peer=%s reason=%s", peer, error)
-        return
-    if status.run == participation.membership.run_id and isinstance(status, DetailedStatus):
-        reports[peer] = status.contributions

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
+
 from murmura.node.participation.participation import Participation
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.run.leaving import LEAVING
-from murmura.protocols.run.public import PublicStatus
+from murmura.protocols.run.public import DetailedStatus, PublicStatus
 
 
 def public_status(participation: Participation) -> PublicStatus:
@@ -27,3 +29,9 @@ def public_status(participation: Participation) -> PublicStatus:
         peers=snapshot.peers,
         time_s=machine.clock.unix_s(),
     )
+
+
+def detailed_status(participation: Participation) -> DetailedStatus:
+    """Return the public status with the members' contributions."""
+    brief = asdict(public_status(participation))
+    return DetailedStatus(**brief, contributions=participation.contributions)

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
 
+from murmura.node.reachability.rpcs import INTRODUCE, PUNCH
 from murmura.protocols.ids import PeerID
 from murmura.protocols.punching import (
     IntroduceReply,
+    IntroduceRequest,
     PunchRequest,
     addresses_at,
-    introduce_request_untrusted,
-    punch_reply_untrusted,
 )
-from murmura.protocols.schema import encode
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Refusal
+from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Refusal
 
 ASK_S: Final = 2.0
 """Time for the common peer to contact the other end and respond: two round trips."""
@@ -32,9 +31,9 @@ class Introducer:
     direct_peers: DirectPeers
     may_connect: Callable[[PeerID, PeerID], bool]
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @INTRODUCE.handler
+    async def answer(self, incoming: Incoming, request: IntroduceRequest) -> IntroduceReply:
         """Send each end the other's observed addresses."""
-        request = introduce_request_untrusted(incoming.message)
         direct = await self.direct_peers()
         asker = direct.get(incoming.peer)
         wanted = direct.get(request.peer)
@@ -43,14 +42,10 @@ class Introducer:
         punch = PunchRequest(
             peer=incoming.peer, addresses=addresses_at(asker, request.ports), again=request.again
         )
+        rpc = replace(PUNCH, name=self.punch_service)
+        timeout_s = ASK_S + (QUIET_S if request.again else 0.0)
         try:
-            answer = await self.caller.call(
-                request.peer,
-                self.punch_service,
-                encode(punch),
-                deadline_s=ASK_S + (QUIET_S if request.again else 0.0),
-            )
-            ports = punch_reply_untrusted(answer.message).ports
+            ports = (await rpc.ask(self.caller, request.peer, punch, timeout_s=timeout_s)).ports
         except CALL_FAILURES as error:
             raise Refusal("busy", "the other peer declined") from error
-        return Answer(encode(IntroduceReply(addresses=addresses_at(wanted, ports))))
+        return IntroduceReply(addresses=addresses_at(wanted, ports))

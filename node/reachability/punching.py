@@ -10,10 +10,10 @@ import trio
 
 from murmura.node.machine.machine import Machine
 from murmura.node.reachability.introducer import ASK_S, QUIET_S, Introducer
+from murmura.node.reachability.rpcs import INTRODUCE, PUNCH
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import PeerUnreachableError
 from murmura.protocols.punching import (
-    INTRODUCE_SERVICE,
     INTRODUCERS,
     PUNCH_SERVICE,
     IntroduceRequest,
@@ -21,12 +21,9 @@ from murmura.protocols.punching import (
     PunchRequest,
     Retries,
     begins,
-    introduce_reply_untrusted,
     ports_of,
-    punch_request_untrusted,
 )
 from murmura.protocols.relaying import relays_between
-from murmura.protocols.schema import encode
 from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, CallError, Incoming, Refusal
 
 LOOK_S: Final = 2.0
@@ -89,10 +86,8 @@ class Punching:
                 request = IntroduceRequest(peer=peer, ports=ports, again=again)
                 caller = self._machine.relay_callers.get(introducer, self._caller)
                 try:
-                    answer = await caller.call(
-                        introducer, INTRODUCE_SERVICE, encode(request), deadline_s=deadline_s
-                    )
-                    found = introduce_reply_untrusted(answer.message).addresses
+                    reply = await INTRODUCE.ask(caller, introducer, request, timeout_s=deadline_s)
+                    found = reply.addresses
                     nursery.cancel_scope.cancel()
                 except CALL_FAILURES as error:
                     if isinstance(error, CallError) and error.code == "not-here":
@@ -116,9 +111,9 @@ class Punching:
         """As the common peer, send each end the other's observed addresses."""
         return await self._introducer.answer(incoming)
 
-    async def answer_punch(self, incoming: Incoming) -> Answer:
+    @PUNCH.handler
+    async def answer_punch(self, incoming: Incoming, request: PunchRequest) -> PunchReply:
         """As the other end, dial the requesting peer once our calls to it have finished."""
-        request = punch_request_untrusted(incoming.message)
         if request.peer in (self._machine.peer_id, incoming.peer):
             raise Refusal("bad-request", "there is no peer to dial")
         introducer = (await self._machine.network.direct_peers()).get(incoming.peer, "")
@@ -126,9 +121,7 @@ class Punching:
             raise Refusal("busy", "this node is busy dialling other peers", 5.0)
         if not await self._nursery.start(self._dial_back, request):
             raise Refusal("busy", "a call is in progress", 5.0)
-        return Answer(
-            encode(PunchReply(ports=ports_of(self._machine.host.addresses(), introducer)))
-        )
+        return PunchReply(ports=ports_of(self._machine.host.addresses(), introducer))
 
     async def _dial_back(
         self,

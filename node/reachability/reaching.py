@@ -12,21 +12,18 @@ import trio
 
 from murmura.node.machine.machine import Machine
 from murmura.node.reachability.introducer import DirectPeers
+from murmura.node.reachability.rpcs import REACH
 from murmura.protocols.addresses import host_of, is_open, is_public
 from murmura.protocols.ids import PeerID
 from murmura.protocols.reach import (
     NO_WAY_IN,
     PORTS_MAX,
-    REACH_SERVICE,
     ReachReply,
     ReachRequest,
     Way,
     reach_from,
-    reach_reply_untrusted,
-    reach_request_untrusted,
 )
-from murmura.protocols.schema import encode
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Refusal
+from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Refusal
 
 ASK_FIRST_S: Final = 1.0
 """Delay of the first check; it then doubles. Best before training, as p2pd may have to restart."""
@@ -35,7 +32,7 @@ MAPPED_S: Final = 5.0
 ASK_EVERY_S: Final = 300.0
 ASKED_MAX: Final = 8
 """Members asked per check. One successful dial-back is enough."""
-ASK_S: Final = 10.0
+
 DIAL_S: Final = 3.0
 """Timeout for dialling all of a caller's ports at once. Routers drop such dials silently."""
 DIALS_AT_ONCE: Final = 8
@@ -94,8 +91,7 @@ class Reaching:
     async def _ask(self, peer: PeerID, request: ReachRequest, answers: list[ReachReply]) -> None:
         caller = self._machine.relay_callers.get(peer, self._caller)
         with suppress(*CALL_FAILURES):  # earlier releases lack this request
-            answer = await caller.call(peer, REACH_SERVICE, encode(request), deadline_s=ASK_S)
-            answers.append(reach_reply_untrusted(answer.message))
+            answers.append(await REACH.ask(caller, peer, request))
 
 
 class DialBack:
@@ -106,9 +102,9 @@ class DialBack:
         self._relays = relays
         self._dialling = 0
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @REACH.handler
+    async def answer(self, incoming: Incoming, request: ReachRequest) -> ReachReply:
         """Dial the caller only at the address it connected from."""
-        request = reach_request_untrusted(incoming.message)
         address = (await self._direct_peers()).get(incoming.peer, "")
         host = host_of(address)
         if host is None or self._dialling >= DIALS_AT_ONCE:
@@ -118,9 +114,7 @@ class DialBack:
             reached = await _any_answers(str(host), request.ports)
         finally:
             self._dialling -= 1
-        return Answer(
-            encode(ReachReply(reached=reached, from_afar=is_public(address), relays=self._relays))
-        )
+        return ReachReply(reached=reached, from_afar=is_public(address), relays=self._relays)
 
 
 async def _any_answers(host: str, ports: Iterable[int]) -> bool:

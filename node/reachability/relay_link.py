@@ -11,13 +11,12 @@ import trio
 
 from murmura.node.machine.machine import Machine
 from murmura.node.reachability.punching import Punching
+from murmura.node.reachability.rpcs import ROOM
 from murmura.protocols.addresses import is_open
 from murmura.protocols.ids import PeerID
 from murmura.protocols.relay_access import (
     RELAY_PUNCH_SERVICE,
-    ROOM_SERVICE,
     RelayPass,
-    room_reply_untrusted,
 )
 from murmura.protocols.replies import ErrorReply, Hello
 from murmura.swarm.calls import CALL_FAILURES, Caller, CallError, Service
@@ -26,7 +25,7 @@ from murmura.swarm.calls.endpoints import SHORT
 log = logging.getLogger(__name__)
 
 ENTER_EVERY_S: Final = 5.0
-ASK_S: Final = 10.0
+
 PEERS_WANTED: Final = 8
 """A node with this many peers finds the others in the DHT."""
 _REFUSED: Final = "it refuses this token or invite; ask for a current one"
@@ -95,8 +94,7 @@ class RelayLink:
     async def _enter(self) -> None:
         self._machine.network.remember(self._at.peer, self._at.addresses)
         try:
-            answer = await self._caller.call(self._at.peer, ROOM_SERVICE, {}, deadline_s=ASK_S)
-            self._others = room_reply_untrusted(answer.message).peers
+            self._others = (await ROOM.ask(self._caller, self._at.peer, None)).peers
             self._problem = ""
             self._has_failed = False
         except CALL_FAILURES as error:

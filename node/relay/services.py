@@ -8,16 +8,18 @@ from typing import Final
 from murmura.node.p2pd.relay import Relay
 from murmura.node.reachability.introducer import DirectPeers, Introducer
 from murmura.node.reachability.reaching import DialBack
+from murmura.node.reachability.rpcs import INTRODUCE, REACH, ROOM
 from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Host
-from murmura.protocols.punching import INTRODUCE_SERVICE
-from murmura.protocols.reach import REACH_SERVICE
-from murmura.protocols.relay_access import RELAY_PUNCH_SERVICE, ROOM_SERVICE, RelayToken, Rooms
+from murmura.protocols.relay_access import (
+    RELAY_PUNCH_SERVICE,
+    RelayToken,
+    RoomReply,
+    Rooms,
+)
 from murmura.protocols.replies import ErrorReply, Hello
-from murmura.protocols.schema import encode
 from murmura.swarm.calls import (
-    Answer,
     Caller,
     Guard,
     GuardLimits,
@@ -57,14 +59,20 @@ class RelayServices:
         introducer = Introducer(
             self.caller, RELAY_PUNCH_SERVICE, self._direct_peers, self._rooms.are_together
         )
-        for name, answer in (
-            (INTRODUCE_SERVICE, introducer.answer),
-            (REACH_SERVICE, DialBack(self._direct_peers, relays=True).answer),
-            (ROOM_SERVICE, self._enter),
-        ):
-            accept = partial(self._accept, name)
+        wire = (
+            INTRODUCE.serve(introducer.answer)
+            | REACH.serve(DialBack(self._direct_peers, relays=True).answer)
+            | ROOM.serve(self._enter)
+        )
+        for name, endpoint in wire.items():
             await Service(
-                self._host, name, answer=answer, accept=accept, limits=SHORT, guard=self._guard
+                self._host,
+                name,
+                answer=endpoint.answer,
+                accept=partial(self._accept, name),
+                limits=SHORT,
+                limits_for=endpoint.limits_for,
+                guard=self._guard,
             ).start()
 
     def _accept(self, service: str, peer: PeerID, hello: Hello) -> ErrorReply | None:
@@ -80,9 +88,10 @@ class RelayServices:
         )
         return _REFUSAL if refusal else None
 
-    async def _enter(self, incoming: Incoming) -> Answer:
+    @ROOM.handler
+    async def _enter(self, incoming: Incoming, request: None) -> RoomReply:
         assert incoming.hello.run is not None
         reply = self._rooms.enter(incoming.peer, incoming.hello.run, await self._direct_peers())
         if reply is None:
             raise Refusal("busy", "this relay is full")
-        return Answer(encode(reply))
+        return reply

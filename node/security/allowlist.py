@@ -23,14 +23,15 @@ from murmura.protocols.allowlist import (
 )
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.formats import plain
 from murmura.protocols.frames import Limits, unpack_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Host, Signer
 from murmura.protocols.replies import Hello
 from murmura.protocols.schema import SchemaError, decode, encode
-from murmura.protocols.untrusted import decode_untrusted
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Guard, Incoming, Rates
-from murmura.swarm.calls.endpoints import Endpoint, Endpoints
+from murmura.swarm.calls import CALL_FAILURES, Caller, Guard, Incoming, Rates
+from murmura.swarm.calls.endpoints import Endpoints
+from murmura.swarm.calls.rpc import Rpc
 
 log = logging.getLogger(__name__)
 
@@ -39,8 +40,11 @@ LOOK_EVERY_S: Final = 2.0
 AGAIN_S: Final = 30.0
 """Interval between exchanges with a peer if the list is unchanged; every poll if we have none."""
 KNOCKS_MAX: Final = 16
-_ASK_S: Final = 10.0
+
 _SHORT: Final = Limits(header_bytes_max=32 * 1024, body_bytes_max=0, tensors_max=0)
+ALLOWLIST: Final = Rpc(
+    ALLOWLIST_SERVICE, plain(Introduction), plain(Introduction), timeout_s=10.0, limits=_SHORT
+)
 
 
 class Allowlist:
@@ -147,7 +151,7 @@ class Allowlist:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Gossip the list and accept newer versions until cancelled."""
-        await self._endpoints.open({ALLOWLIST_SERVICE: Endpoint(self._answer)})
+        await self._endpoints.open(ALLOWLIST.serve(self._answer))
         async with trio.open_nursery() as nursery:
             await nursery.start(self._caller.run)
             task_status.started()
@@ -178,28 +182,29 @@ class Allowlist:
 
     async def _meet(self, peer: PeerID) -> None:
         """Exchange lists with a peer, and disconnect it if it is unlisted. It may retry."""
-        said = encode(Introduction(known=self._shown_to(peer)))
         try:
-            answer = await self._caller.call(peer, ALLOWLIST_SERVICE, said, deadline_s=_ASK_S)
+            reply = await ALLOWLIST.ask(
+                self._caller, peer, Introduction(known=self._shown_to(peer))
+            )
+            (self._refused_by.discard if reply.heard else self._refused_by.add)(peer)
             with self._caller.guard.blaming(peer):
-                reply = decode_untrusted(Introduction, answer.message)
-                (self._refused_by.discard if reply.heard else self._refused_by.add)(peer)
                 self._take(reply)
         except CALL_FAILURES as error:
             log.debug("not introduced: peer=%s reason=%s", peer, error)
         if self.refuses(peer):
             await self.host.disconnect(peer)
 
-    async def _answer(self, incoming: Incoming) -> Answer:
+    @ALLOWLIST.handler
+    async def _answer(self, incoming: Incoming, theirs: Introduction) -> Introduction:
         peer = incoming.peer
-        self._take(decode_untrusted(Introduction, incoming.message))
+        self._take(theirs)
         refused = self.refuses(peer)
         if refused and peer not in self.knocking:
             log.info("admission requested: peer=%s", peer)
             self.knocking[peer] = None
             if len(self.knocking) > KNOCKS_MAX:
                 del self.knocking[next(iter(self.knocking))]
-        return Answer(encode(Introduction(known=self._shown_to(peer), heard=not refused)))
+        return Introduction(known=self._shown_to(peer), heard=not refused)
 
     def _take(self, said: Introduction) -> None:
         """Store a newer list. Raises RemoteProtocolError if the owner has not signed it."""

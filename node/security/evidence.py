@@ -16,14 +16,15 @@ from murmura.node.host.identity import verify_signature
 from murmura.node.security.banning import Banning
 from murmura.protocols.bans import BANS_MAX
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.frames import Limits
+from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.ports import Host
 from murmura.protocols.records import run_key as key_of_run
-from murmura.protocols.schema import SchemaError, Size, decode, encode
+from murmura.protocols.schema import Size
 from murmura.protocols.verification.evidence import EVIDENCE_BYTES_MAX, Proven, examine_untrusted
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Rates
-from murmura.swarm.calls.endpoints import Endpoint, Endpoints
+from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Rates
+from murmura.swarm.calls.endpoints import SHORT, TINY, Endpoints
+from murmura.swarm.calls.rpc import Rpc
 
 log = logging.getLogger(__name__)
 
@@ -36,12 +37,10 @@ ASK_EVERY_S: Final = 300.0
 _ALONE_S: Final = 2.0
 """A node that has just started has no peer to ask yet."""
 ASKED_MAX: Final = 3
-ASK_S: Final = 10.0
 WEIGH_EVERY_S: Final = 10.0
 STRANGER_BANS_MAX: Final = BANS_MAX // 2
 """Beyond this many bans, only judges are banned, since anyone can create other keys."""
 _Proofs: TypeAlias = dict[bytes, tuple[bytes, Proven]]
-_SMALL: Final = Limits(header_bytes_max=4096, body_bytes_max=0, tensors_max=0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +50,9 @@ class KnownEvidence:
     evidence: Annotated[
         tuple[Annotated[bytes, Size(1, EVIDENCE_BYTES_MAX)], ...], Size(0, KEPT_MAX)
     ]
+
+
+EVIDENCE: Final = Rpc(EVIDENCE_SERVICE, EMPTY, plain(KnownEvidence), timeout_s=10.0, limits=TINY)
 
 
 class EvidenceService:
@@ -85,7 +87,7 @@ class EvidenceService:
         """Verdicts with too few judges, by hash. A peer that has just joined knows few judges."""
         self._publish, self._published = trio.open_memory_channel[bytes](KEPT_MAX)
         self._endpoints = Endpoints(
-            host, run, run_key=run_key, guard=caller.guard, rates=rates, limits=_SMALL
+            host, run, run_key=run_key, guard=caller.guard, rates=rates, limits=SHORT
         )
 
     def found(self, raw: bytes) -> None:
@@ -103,7 +105,7 @@ class EvidenceService:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Receive, serve and request evidence until cancelled."""
-        await self._endpoints.open({EVIDENCE_SERVICE: Endpoint(self._answer)})
+        await self._endpoints.open(EVIDENCE.serve(self._answer))
         async with trio.open_nursery() as nursery:
             if self._owns_caller:
                 await nursery.start(self._caller.run)
@@ -135,20 +137,16 @@ class EvidenceService:
     async def _ask(self, peer: PeerID) -> None:
         """Fetch a member's evidence."""
         try:
-            answer = await self._caller.call(peer, EVIDENCE_SERVICE, {}, deadline_s=ASK_S)
+            known = await EVIDENCE.ask(self._caller, peer, None)
         except CALL_FAILURES as error:
             log.debug("evidence request failed: peer=%s reason=%s", peer, error)
-            return
-        try:
-            known = decode(KnownEvidence, answer.message)
-        except SchemaError as error:
-            self._caller.guard.fault(peer, RemoteProtocolError(f"no evidence: {error.problem}"))
             return
         for raw in known.evidence:
             self._take_from(peer, raw)
 
-    async def _answer(self, incoming: Incoming) -> Answer:
-        return Answer(encode(KnownEvidence(tuple(self._newest()))))
+    @EVIDENCE.handler
+    async def _answer(self, incoming: Incoming, request: None) -> KnownEvidence:
+        return KnownEvidence(tuple(self._newest()))
 
     def _newest(self) -> Iterator[bytes]:
         room = ANSWER_BYTES_MAX

@@ -21,6 +21,7 @@ from murmura.node.host.logs import DISPLAY
 from murmura.node.machine.machine import Machine
 from murmura.node.run.membership import Membership
 from murmura.node.services import ServiceGroup
+from murmura.protocols.formats import Format, plain
 from murmura.protocols.helping import (
     BEGIN_SERVICE,
     Beginning,
@@ -30,17 +31,20 @@ from murmura.protocols.helping import (
 )
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Host
-from murmura.protocols.run.public import STATUS_SERVICE, public_status_untrusted
-from murmura.protocols.schema import encode
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming
+from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming
+from murmura.swarm.calls.endpoints import TINY
+from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.mode import Progress
+from murmura.swarm.public_rpcs import BRIEF, STATUS
 
 log = logging.getLogger(__name__)
 
 LOOK_WAITING_S: Final = 2.0
 LOOK_EVERY_S: Final = 15.0
 ASKED_MAX: Final = 8
-ASK_S: Final = 5.0
+BEGIN: Final = Rpc(
+    BEGIN_SERVICE, plain(BeginRequest), Format(begin_reply_untrusted), timeout_s=5.0, limits=TINY
+)
 JOINED_S: Final = 10.0
 """Time for a node that already knows its run to find a peer to ask."""
 
@@ -102,19 +106,21 @@ class Helper:
 
     async def _look(self, peer: PeerID) -> None:
         with suppress(*CALL_FAILURES):
-            answer = await self._caller.call(peer, STATUS_SERVICE, {}, deadline_s=ASK_S)
-            status = public_status_untrusted(answer.message)
+            status = await STATUS.ask(self._caller, peer, BRIEF)
             if status.run != self._membership.run_id:
                 return
             self._step = max(filter(None, (self._step, status.step)), default=None)
             self.beginning.heard(peer, trio.current_time(), in_run=bool(status.in_run))
 
 
-async def answer_begin(services: ServiceGroup, incoming: Incoming) -> Answer:
+@BEGIN.handler
+async def answer_begin(
+    services: ServiceGroup, incoming: Incoming, request: BeginRequest
+) -> BeginReply:
     """Tell the caller whether to initialize the run. Only the helper that created it agrees."""
     helper = services.find(Helper)
     begin = helper is not None and helper.beginning.ask(incoming.peer, trio.current_time())
-    return Answer(encode(BeginReply(begin=begin)))
+    return BeginReply(begin=begin)
 
 
 async def is_to_begin(host: Host, caller: Caller) -> bool:
@@ -122,14 +128,5 @@ async def is_to_begin(host: Host, caller: Caller) -> bool:
     until_s = trio.current_time() + JOINED_S
     while not (peers := await host.peers()) and trio.current_time() < until_s:  # noqa: ASYNC110 - polls
         await trio.sleep(0.1)
-    answers: list[bool] = []
-    async with trio.open_nursery() as nursery:
-        for peer in peers[:ASKED_MAX]:
-            nursery.start_soon(_ask, caller, peer, answers)
-    return any(answers)
-
-
-async def _ask(caller: Caller, peer: PeerID, answers: list[bool]) -> None:
-    with suppress(*CALL_FAILURES):  # earlier releases lack this request
-        answer = await caller.call(peer, BEGIN_SERVICE, encode(BeginRequest()), deadline_s=ASK_S)
-        answers.append(begin_reply_untrusted(answer.message).begin)
+    replies = await BEGIN.ask_all(caller, peers[:ASKED_MAX], BeginRequest())
+    return any(reply.begin for reply in replies.values())

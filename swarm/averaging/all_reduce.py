@@ -22,7 +22,11 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.averaging.averaging import Averaging
-from murmura.protocols.averaging.calls import ChunkCall, MeanCall, decode_call_untrusted, is_call
+from murmura.protocols.averaging.calls import (
+    CallMessage,
+    ChunkCall,
+    MeanCall,
+)
 from murmura.protocols.averaging.events import (
     AveragingEffect,
     AveragingEvent,
@@ -39,7 +43,7 @@ from murmura.protocols.averaging.events import (
     RoundWanted,
     StartExchange,
 )
-from murmura.protocols.averaging.messages import Member, decode_message_untrusted, encode_message
+from murmura.protocols.averaging.messages import Member, Message
 from murmura.protocols.averaging.settings import AveragingSpec
 from murmura.protocols.averaging.uploads import Upload
 from murmura.protocols.core import (
@@ -59,7 +63,6 @@ from murmura.swarm.averaging.codecs import CODECS, BlockCodec, Codec, codec_of_m
 from murmura.swarm.averaging.commitments import Committer, OwnUpdate
 from murmura.swarm.averaging.encoded import EncodedVector, Vector
 from murmura.swarm.averaging.exchange import (
-    AVERAGING_SERVICE,
     IN_FLIGHT_ALL,
     Chunks,
     Exchange,
@@ -69,6 +72,7 @@ from murmura.swarm.averaging.exchange import (
 )
 from murmura.swarm.averaging.fetching import fetch_mean
 from murmura.swarm.averaging.inputs import Inputs
+from murmura.swarm.averaging.rpcs import AVERAGING
 from murmura.swarm.averaging.tools import Bytes, Chunk, Combine, Tools
 from murmura.swarm.calls import Answer, Caller, Incoming, Refusal
 from murmura.swarm.calls.endpoints import Endpoint
@@ -286,7 +290,7 @@ class Averager:
     def wire(self) -> Mapping[str, Endpoint]:
         """Return the services that peers call."""
         committer = self._tools.committer
-        wire = {AVERAGING_SERVICE: Endpoint(self.answer, lambda peer: self.limits, pace=_PACE)}
+        wire = AVERAGING.serve(self.answer, limits_for=lambda peer: self.limits, pace=_PACE)
         return wire if committer is None else {**wire, **committer.wire(self.limits)}
 
     def found(self, peers: Sequence[PeerID]) -> None:
@@ -461,7 +465,7 @@ class Averager:
         if peer == self._me:
             self._driver.feed(Received(trio.current_time(), peer, message))
         else:
-            self._caller.cast_nowait(peer, AVERAGING_SERVICE, encode_message(message))
+            AVERAGING.tell(self._caller, peer, message)
 
     def _start(
         self, effect: StartExchange | FetchMean, job: Callable[..., Awaitable[None]], *args: Any
@@ -649,13 +653,9 @@ class Averager:
 
     # --- requests from members ---
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @AVERAGING.handler
+    async def answer(self, incoming: Incoming, call: CallMessage | Message) -> Answer:
         """Handle one request or one-way message of the service `averaging`."""
-        if not is_call(incoming.message):
-            message = decode_message_untrusted(incoming.message)
-            self._driver.feed(Received(trio.current_time(), incoming.peer, message))
-            return Answer()
-        call = decode_call_untrusted(incoming.message)
         match call:
             case ChunkCall():
                 exchange = await self._exchange_of(call)
@@ -664,7 +664,8 @@ class Averager:
             case MeanCall():
                 return self._chunk_of_mean(call)
             case _:
-                assert_never(call)
+                self._driver.feed(Received(trio.current_time(), incoming.peer, call))
+                return Answer()
 
     async def _exchange_of(self, call: ChunkCall) -> Exchange:
         """Return the exchange of a call, and wait for it if it has not started here yet."""

@@ -30,7 +30,7 @@ import trio
 from torch import Tensor
 
 from murmura.protocols import untrusted
-from murmura.protocols.averaging.calls import Arrival, ChunkCall, Receipt, encode_call
+from murmura.protocols.averaging.calls import Arrival, ChunkCall, Receipt
 from murmura.protocols.averaging.events import ResumeExchange, StartExchange
 from murmura.protocols.averaging.uploads import ON_TIME, Upload, arrival_of, judge_upload
 from murmura.protocols.errors import RemoteProtocolError
@@ -46,6 +46,7 @@ from murmura.swarm.averaging.commitments import NotCommittedError, Promise
 from murmura.swarm.averaging.cut import Cut
 from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.averaging.inputs import Inputs
+from murmura.swarm.averaging.rpcs import AVERAGING
 from murmura.swarm.averaging.tools import Bytes, Chunk, Tools, buffers_for, byte_count
 from murmura.swarm.calls import CALL_FAILURES, CallError, Refusal
 from murmura.swarm.calls.channel import recycle
@@ -54,7 +55,7 @@ from murmura.swarm.tensors.wire import bytes_of
 
 log = logging.getLogger(__name__)
 
-AVERAGING_SERVICE: Final = "averaging"
+
 IN_FLIGHT: Final = 4
 """Chunks in flight to one member: enough to keep its link busy while it sums."""
 IN_FLIGHT_ALL: Final = 64
@@ -449,12 +450,12 @@ class Exchange:
         pause_s = 0.05
         while True:
             try:
-                answer = await self._tools.caller.call(
+                answer = await AVERAGING.exchange(
+                    self._tools.caller,
                     peer,
-                    AVERAGING_SERVICE,
-                    encode_call(call),
+                    call,
                     encoded,
-                    deadline_s=math.inf,  # see `_until_outcome`
+                    timeout_s=math.inf,  # see `_until_outcome`
                     into=into,
                 )
             except CallError as error:

@@ -9,7 +9,7 @@ from typing import Any
 import trio
 from torch import Tensor
 
-from murmura.protocols.averaging.calls import MeanCall, encode_call
+from murmura.protocols.averaging.calls import MeanCall
 from murmura.protocols.averaging.events import FetchMean
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
@@ -21,12 +21,12 @@ from murmura.swarm.averaging.codecs import (
 from murmura.swarm.averaging.commitments import Committer, OwnUpdate
 from murmura.swarm.averaging.cut import Cut
 from murmura.swarm.averaging.exchange import (
-    AVERAGING_SERVICE,
     Chunks,
     ExchangeFailedError,
     Mean,
     digest_of,
 )
+from murmura.swarm.averaging.rpcs import AVERAGING
 from murmura.swarm.averaging.tools import Bytes, Chunk, Tools, buffers_for, byte_count
 from murmura.swarm.calls import CALL_FAILURES
 from murmura.swarm.calls.deadline import ProgressDeadline
@@ -100,11 +100,11 @@ async def _fetch_from(
     signatures: dict[int, bytes] = {}
 
     async def fetch(part: int, chunk: int, span: slice) -> Chunk:
-        answer = await tools.caller.call(
+        answer = await AVERAGING.exchange(
+            tools.caller,
             holder,
-            AVERAGING_SERVICE,
-            encode_call(MeanCall(effect.round_id, effect.exchange, part, chunk)),
-            deadline_s=effect.deadline_s,
+            MeanCall(effect.round_id, effect.exchange, part, chunk),
+            timeout_s=effect.deadline_s,
             into=buffers_for(cut.mean_codec, span),
         )
         if tools.committer is not None and chunk == 0:

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 HEADER_BYTES: Final = 64 * 1024
 SHORT: Final = Limits(header_bytes_max=HEADER_BYTES, body_bytes_max=0, tensors_max=0)
 """The limits of a message without tensors."""
+TINY: Final = Limits(header_bytes_max=4096, body_bytes_max=0, tensors_max=0)
+"""The limits of a request of a few bytes."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ import zlib
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeVar, assert_never, cast
+from typing import Any, Final, assert_never, cast
 
 import trio
 
@@ -26,11 +26,11 @@ from murmura.protocols.collective.lineage import (
 from murmura.protocols.collective.messages import PeerStatus, Stance
 from murmura.protocols.collective.policies import Planning
 from murmura.protocols.collective.progress import ASKED_MAX
+from murmura.protocols.formats import UNCHECKED, plain
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import PeerUnreachableError
-from murmura.protocols.schema import encode
-from murmura.protocols.untrusted import decode_untrusted
-from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
+from murmura.swarm.calls import CALL_FAILURES, Incoming
+from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.hosting.progress import advance
 from murmura.swarm.mode import RunContext
@@ -39,9 +39,14 @@ from murmura.swarm.tensors.wire import bytes_of
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
+
 LINEAGE_SERVICE: Final = "lineage"
-_CALL_S: Final = 8.0
+LINEAGE: Final[Rpc[Request, Any]] = Rpc(
+    LINEAGE_SERVICE, plain(cast("Any", Request)), UNCHECKED, timeout_s=8.0
+)
+_ANCESTRY: Final = LINEAGE.replying(plain(Ancestry).or_none())
+_STANCE: Final = LINEAGE.replying(plain(StanceTaken).or_none())
+_CHECKSUM: Final = LINEAGE.replying(plain(Checksum).or_none())
 _COMPARE_S: Final = 5.0
 """The delay of a comparison, in which the other members reach the same state."""
 _CHECKSUMS_KEPT: Final = 8
@@ -79,34 +84,30 @@ class Lineage:
         """By fragment."""
         self._is_due = trio.Event()
 
-    async def answer(self, incoming: Incoming) -> Answer:
-        request: Request = decode_untrusted(cast("Any", Request), incoming.message)
+    @LINEAGE.handler
+    async def answer(
+        self, incoming: Incoming, request: Request
+    ) -> Ancestry | StanceTaken | Checksum | None:
         match request:
             case AncestryWanted():
-                return Answer(encode(self._replica.ancestry))
+                return self._replica.ancestry
             case Further():
-                return Answer(encode(StanceTaken(self._stance_on(incoming.peer))))
+                return StanceTaken(self._stance_on(incoming.peer))
             case Checksum(fragment, lineage_hash, value):
                 for own in self._checksums:
                     if (own.fragment, own.line) == (fragment, lineage_hash):
                         if own.value != value and incoming.peer in self._core.state.contacts:
                             self._compare_soon(own)
-                        return Answer(encode(own))
-                return Answer()
+                        return own
+                return None
             case _:
                 assert_never(request)
-
-    async def _ask(self, peer: PeerID, request: Request, shape: type[T]) -> T | None:
-        """Raises CALL_FAILURES."""
-        answer = await self._caller.call(peer, LINEAGE_SERVICE, encode(request), deadline_s=_CALL_S)
-        with self._caller.guard.blaming(peer):
-            return None if answer.message is None else decode_untrusted(shape, answer.message)
 
     # --- other lineages ---
 
     async def ancestry_of(self, peer: PeerID) -> Ancestry | None:
         with suppress(*CALL_FAILURES):
-            return await self._ask(peer, AncestryWanted(), Ancestry)
+            return await _ANCESTRY.ask(self._caller, peer, AncestryWanted())
         return None
 
     async def group_knows_founder(self) -> bool:
@@ -127,7 +128,7 @@ class Lineage:
         if not rivals.is_further(ours.fragments[0].version, status.fragments[0].version):
             return "open"
         try:
-            taken = await self._ask(peer, Further(), StanceTaken)
+            taken = await _STANCE.ask(self._caller, peer, Further())
         except PeerUnreachableError:
             return "refused"  # an earlier release, which never follows a minority
         except CALL_FAILURES:
@@ -188,7 +189,7 @@ class Lineage:
         async def ask(peer: PeerID) -> None:
             theirs = None
             with suppress(*CALL_FAILURES):
-                theirs = await self._ask(peer, own, Checksum)
+                theirs = await _CHECKSUM.ask(self._caller, peer, own)
             if theirs or peer in group:  # silence counts for us, or one member could outvote all
                 found[peer] = (theirs or own).value
 

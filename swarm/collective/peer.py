@@ -27,9 +27,9 @@ from murmura.protocols.ports import NotServedError, PeerUnreachableError
 from murmura.protocols.validation import Validation
 from murmura.swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
 from murmura.swarm.averaging.codecs import BlockCodec
-from murmura.swarm.averaging.exchange import AVERAGING_SERVICE
+from murmura.swarm.averaging.rpcs import AVERAGING_SERVICE
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
-from murmura.swarm.calls.endpoints import SHORT, Endpoint
+from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.collective.defences.base import Defence, MeanRejectedError, Submission
 from murmura.swarm.collective.defences.screening import VOTES_SERVICE
 from murmura.swarm.collective.hooks import CollectiveHooks
@@ -38,7 +38,8 @@ from murmura.swarm.collective.replica import OUTER
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.replica.rounds import Mean, Round
-from murmura.swarm.collective.speeds import SEATS_SERVICE, Speeds
+from murmura.swarm.collective.rpcs import COLLECTIVE, COLLECTIVE_SERVICE
+from murmura.swarm.collective.speeds import SEATS, Speeds
 from murmura.swarm.collective.state_sync import StateSync
 from murmura.swarm.collective.workloads.base import Workload
 from murmura.swarm.hosting.errors import NonFiniteError
@@ -48,7 +49,7 @@ from murmura.swarm.whole_model.peer import RunBatch, WholeModelPeer
 
 log = logging.getLogger(__name__)
 
-COLLECTIVE_SERVICE: Final = "collective"
+
 _STATUS_S: Final = 8.0
 _MISSED_ALONE: Final = 2
 """Rounds missed in a row after which members that cannot be reached are not waited for."""
@@ -58,9 +59,7 @@ _COUNTED: Final = (COLLECTIVE_SERVICE, AVERAGING_SERVICE, VOTES_SERVICE, LINEAGE
 class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEffect]):
     """Feeds events to the workload's core, and executes the core's effects."""
 
-    SERVICE = COLLECTIVE_SERVICE
-    encode = staticmethod(messages.encode_message)
-    decode_untrusted = staticmethod(messages.decode_message_untrusted)
+    RPC = COLLECTIVE
     core: Collective[Planning]
     _hooks: CollectiveHooks
 
@@ -387,17 +386,16 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
 
     def wire(self) -> dict[str, Endpoint]:
         """Return the services that members call."""
-        own = {
-            COLLECTIVE_SERVICE: Endpoint(self.answer, lambda _: SHORT),
-            SEATS_SERVICE: Endpoint(self.speeds.answer, lambda _: SHORT),
-        }
+        own = COLLECTIVE.serve(self.answer) | SEATS.serve(self.speeds.answer)
         return {**own, **self.averager.wire(), **self.sync.wire(), **self.defence.wire()}
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @COLLECTIVE.handler
+    async def answer(
+        self, incoming: Incoming, message: messages.Message
+    ) -> messages.PeerStatus | Answer:
         """Handle one request or one-way message of the service `collective`."""
-        message = messages.decode_message_untrusted(incoming.message)
         if isinstance(message, messages.StatusWanted):
-            return Answer(messages.encode_message(self.core.status))
+            return self.core.status
         if isinstance(message, messages.PeerStatus):
             raise RemoteProtocolError("a PeerStatus is not a request")
         is_suspended = incoming.peer in self.defence.suspended

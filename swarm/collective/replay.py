@@ -11,6 +11,7 @@ import logging
 import math
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -23,9 +24,9 @@ from murmura.protocols.collective.messages import HISTORY_MAX
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.replay import PastRound, RoundWanted
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import encode, encode_for_peers
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.schema import encode_for_peers
 from murmura.swarm.averaging import codecs
 from murmura.swarm.averaging.all_reduce import CHUNK_ELEMENTS
 from murmura.swarm.averaging.encoded import EncodedVector
@@ -33,6 +34,7 @@ from murmura.swarm.averaging.exchange import IN_FLIGHT, digest_of
 from murmura.swarm.averaging.parts import chunk_spans
 from murmura.swarm.averaging.tools import Chunk
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming, Refusal
+from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.collective.methods.base import OuterMethod
 from murmura.swarm.collective.past_rounds import UNHASHED, KeptRound, PastRounds
 from murmura.swarm.collective.replica.history import History
@@ -53,7 +55,10 @@ _SPARE_BYTES_PER_PARAMETER: Final = 2
 _HEADER_S: Final = 8.0
 _HASHED_PER_S: Final = 100e6
 """Parameters. A member hashes a mean when it is first asked for it."""
-_CHUNK_S: Final = 120.0
+REPLAY: Final = Rpc(
+    REPLAY_SERVICE, plain(RoundWanted), plain(PastRound, encode_for_peers).or_none()
+)
+_REPLAY_CHUNK: Final = replace(REPLAY, timeout_s=120.0, rate_min=CHUNK_BYTES_PER_S_MIN)
 
 
 def can_replay(replica: Replica) -> bool:
@@ -124,15 +129,15 @@ class Replay:
             for lineage_hash, kept in replayed.rounds.items():
                 self._kept[fragment].add(lineage_hash, kept)
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @REPLAY.handler
+    async def answer(self, incoming: Incoming, wanted: RoundWanted) -> PastRound | Answer | None:
         """Serve the round that followed a state. The response is empty if that state is our newest."""
-        wanted = decode_untrusted(RoundWanted, incoming.message)
         if wanted.fragment >= len(self._replica.histories):
             raise RemoteProtocolError("there is no such fragment")
         hashes = self._replica.histories[wanted.fragment].hashes
         rounds = self._kept[wanted.fragment]
         if wanted.line == hashes[0] and wanted.chunk is None:
-            return Answer()
+            return None
         if not rounds.leads_to(wanted.line, hashes):
             raise Refusal("not-here", "this peer does not have that round")
         kept = rounds.rounds[wanted.line]
@@ -142,14 +147,12 @@ class Replay:
         incoming.timeout.deadline = math.inf  # only local work, which grows with the model
         try:
             if wanted.chunk is None:
-                return Answer(
-                    encode_for_peers(await run_sized(self._thread, kept.size_bytes, kept.described))
-                )
+                return await run_sized(self._thread, kept.size_bytes, kept.described)
             if kept.is_spooled:
-                return Answer(None, await self._thread.run_own(kept.chunk, wanted.chunk))
+                return REPLAY.answer(None, await self._thread.run_own(kept.chunk, wanted.chunk))
         except OSError as error:
             raise Refusal("not-here", "this peer cannot read that round") from error
-        return Answer(None, kept.chunk(wanted.chunk))
+        return REPLAY.answer(None, kept.chunk(wanted.chunk))
 
     async def is_offered(self, wanted: FetchState, history: History) -> bool:
         """Tell whether the donor has the round after ours, before a large state is copied for it."""
@@ -214,13 +217,10 @@ class Replay:
 
     async def _ask(self, peer: PeerID, request: RoundWanted) -> PastRound | None:
         deadline_s = _HEADER_S + self._replica.fragments.size(request.fragment) / _HASHED_PER_S
-        answer = await self._caller.call(
-            peer, REPLAY_SERVICE, encode(request), deadline_s=deadline_s
-        )
-        if answer.message is None:
+        past = await REPLAY.ask(self._caller, peer, request, timeout_s=deadline_s)
+        if past is None:
             return None
         with self._caller.guard.blaming(peer):
-            past = decode_untrusted(PastRound, answer.message)
             fits = sum(past.shards) == self._replica.mean_size(request.fragment, len(past.members))
             fits &= len(past.members) + past.departed <= MEMBERS_MAX
             if not fits or {bool(past.plan), bool(past.rates)} != {bool(self._replica.spec.recipe)}:
@@ -252,14 +252,8 @@ class Replay:
         async def fetch() -> None:
             try:
                 for index, span in pending:
-                    request = encode(RoundWanted(wanted.fragment, lineage_hash, index))
-                    answer = await self._caller.call(
-                        wanted.peer,
-                        REPLAY_SERVICE,
-                        request,
-                        deadline_s=_CHUNK_S,
-                        rate_min=CHUNK_BYTES_PER_S_MIN,
-                    )
+                    request = RoundWanted(wanted.fragment, lineage_hash, index)
+                    answer = await _REPLAY_CHUNK.exchange(self._caller, wanted.peer, request)
                     chunks[index] = tuple(answer.tensors)
                     with self._caller.guard.blaming(wanted.peer):
                         await self._thread.run_own(

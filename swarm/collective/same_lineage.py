@@ -10,15 +10,11 @@ import trio
 
 from murmura.protocols.collective.messages import (
     FragmentStatus,
-    PeerStatus,
     StatusWanted,
-    decode_message_untrusted,
-    encode_message,
 )
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.swarm.calls import CALL_FAILURES, Caller
-from murmura.swarm.collective.info import MODE
+from murmura.swarm.collective.rpcs import COLLECTIVE
 
 _TIMEOUT_S: Final = 3.0
 
@@ -51,9 +47,4 @@ async def _ask(caller: Caller, peer: PeerID, states: dict[PeerID, FragmentStatus
 
 async def fragments_of(caller: Caller, peer: PeerID, timeout_s: float) -> Sequence[FragmentStatus]:
     """Ask a member for its outer state's versions. Raises CALL_FAILURES."""
-    answer = await caller.call(peer, MODE, encode_message(StatusWanted()), deadline_s=timeout_s)
-    with caller.guard.blaming(peer):
-        status = decode_message_untrusted(answer.message)
-        if not isinstance(status, PeerStatus):
-            raise RemoteProtocolError(f"answered with a {type(status).__name__}")
-    return status.fragments
+    return (await COLLECTIVE.ask(caller, peer, StatusWanted(), timeout_s=timeout_s)).fragments

@@ -31,10 +31,10 @@ from murmura.protocols.collective.speed_tests import (
     SpeedWanted,
     digests_match,
 )
+from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import encode
-from murmura.protocols.untrusted import decode_untrusted
-from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
+from murmura.swarm.calls import CALL_FAILURES, Incoming
+from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.workloads.base import Workload
 from murmura.swarm.hosting.progress import advance
@@ -45,6 +45,7 @@ from murmura.swarm.resources import Resources
 from murmura.swarm.tensors.wire import bytes_of
 
 SEATS_SERVICE: Final = "seats"
+SEATS: Final = Rpc(SEATS_SERVICE, plain(SpeedWanted), plain(Speed))
 _CALL_S: Final = 120.0
 _CLAIM_S: Final = 6 * OFFER_S
 """Requests cannot cause measurements more often than this."""
@@ -124,18 +125,16 @@ class Speeds:
 
     async def _call(self, peer: PeerID, request: SpeedWanted, seconds_max: float) -> Speed:
         """Earlier releases do not have the service."""
-        caller = self._resources.caller
         with suppress(*CALL_FAILURES):
-            answer = await caller.call(peer, SEATS_SERVICE, encode(request), deadline_s=seconds_max)
-            with caller.guard.blaming(peer):
-                return decode_untrusted(Speed, answer.message)
+            return await SEATS.ask(self._resources.caller, peer, request, timeout_s=seconds_max)
         return Speed()
 
     # --- answering ---
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @SEATS.handler
+    async def answer(self, incoming: Incoming, wanted: SpeedWanted) -> Speed:
         """Only the group's vote causes a test, so no single peer can keep this one busy."""
-        line = decode_untrusted(SpeedWanted, incoming.message).line
+        line = wanted.line
         workload = self._workload
         if line and line not in workload.core.state.fragments[0].hashes:
             with trio.move_on_after(_CALL_S):  # the tester has taken the outer step first
@@ -143,7 +142,7 @@ class Speeds:
         test = workload.speed_test if line else None
         is_due = test.lineage_hash == line if test else not line and workload.wants_seat
         if not (is_due and self._learner):
-            return Answer(encode(Speed()))
+            return Speed()
         now_s = trio.current_time()
         if self._latest.test != test or now_s >= self._latest.expires_s:
             self._latest = _Measurement(test, now_s + _CLAIM_S)
@@ -151,7 +150,7 @@ class Speeds:
         measurement = self._latest
         incoming.timeout.deadline = math.inf  # our own computation bounds the wait
         await measurement.done.wait()
-        return Answer(encode(measurement.speed))
+        return measurement.speed
 
     async def _measure(self, measurement: _Measurement) -> None:
         try:

@@ -18,21 +18,21 @@ from murmura.protocols.collective.events import (
     StateFetched,
 )
 from murmura.protocols.collective.policies import Planning
-from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.calls import Answer, Incoming
-from murmura.swarm.calls.endpoints import SHORT, Endpoint
+from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.collective.defences.base import Defence
 from murmura.swarm.collective.fetching import Fetcher
 from murmura.swarm.collective.hooks import CollectiveHooks
-from murmura.swarm.collective.lineage import LINEAGE_SERVICE, Lineage
-from murmura.swarm.collective.replay import REPLAY_SERVICE, Replay, can_replay
+from murmura.swarm.collective.lineage import LINEAGE, Lineage
+from murmura.swarm.collective.replay import REPLAY, Replay, can_replay
 from murmura.swarm.collective.replica import OUTER
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.part import Part
+from murmura.swarm.state.rpcs import STATE
 from murmura.swarm.state.transfer import Snapshots
 
 
@@ -107,9 +107,8 @@ class StateSync:
                     self._replica.ancestry = self._replica.ancestry.closed()
 
     def wire(self) -> dict[str, Endpoint]:
-        answers = {STATE_SERVICE: self._answer_state, LINEAGE_SERVICE: self.lineage.answer}
-        answers |= {REPLAY_SERVICE: self.replay.answer} if self.replay else {}
-        return {name: Endpoint(answer, lambda _: SHORT) for name, answer in answers.items()}
+        wire = STATE.serve(self._answer_state) | LINEAGE.serve(self.lineage.answer)
+        return wire | (REPLAY.serve(self.replay.answer) if self.replay else {})
 
     async def change(self, change: Callable[[], None]) -> None:
         """Change the outer state on the compute thread."""

@@ -6,22 +6,25 @@ import hashlib
 import io
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import trio
 
-from murmura.protocols.schema import encode
 from murmura.protocols.state_calls import StateCall, StateReply
-from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import Answer, Incoming, Refusal
-from murmura.swarm.files.manifests import describe, manifest_of
+from murmura.swarm.calls.endpoints import TINY
+from murmura.swarm.files.manifests import FILES_SERVICE, describe, manifest_of
 from murmura.swarm.state.chunks import as_bytes_tensor
 from murmura.swarm.state.manifest import Manifest
+from murmura.swarm.state.rpcs import STATE
 
 Elsewhere: TypeAlias = Callable[[int], Awaitable[bytes | None]]
 """Tries to get a verified chunk that this node does not store."""
+
+FILES: Final = replace(STATE, name=FILES_SERVICE, limits=TINY)
+"""A file is served like a state, under its hash."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,8 +92,8 @@ class GivenFiles:
                     if self._damaged.get(path) != changed and not await self.offer(path, sha256):
                         self._damaged[path] = changed
 
-    async def answer(self, incoming: Incoming) -> Answer:
-        call = decode_untrusted(StateCall, incoming.message)
+    @FILES.handler
+    async def answer(self, incoming: Incoming, call: StateCall) -> Answer:
         if call.chunk is None:
             await self._offer_copy(call.part)
         given = self._files.get(call.part)
@@ -98,9 +101,9 @@ class GivenFiles:
             self.on_unknown(call.part)
             raise Refusal("not-here", "this node does not serve that file")
         manifest = given.manifest
-        reply = encode(StateReply(version=manifest.version, root=manifest.root))
+        reply = StateReply(version=manifest.version, root=manifest.root)
         if call.chunk is None:
-            return Answer(reply, (as_bytes_tensor(manifest.to_bytes()),))
+            return FILES.answer(reply, (as_bytes_tensor(manifest.to_bytes()),))
         if call.chunk >= len(manifest.chunks):
             raise Refusal("bad-request", f"there are {len(manifest.chunks)} chunks")
         data = await trio.to_thread.run_sync(_read, given, call.chunk)
@@ -112,7 +115,7 @@ class GivenFiles:
             self._files.pop(call.part, None)
             raise Refusal("not-here", "that file has changed here")
         self.bytes_given += len(data)
-        return Answer(reply, (as_bytes_tensor(data),))
+        return FILES.answer(reply, (as_bytes_tensor(data),))
 
 
 def _read(given: _Given, chunk: int) -> bytes | None:

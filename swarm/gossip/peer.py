@@ -26,6 +26,7 @@ from murmura.protocols.core import (
     Trained,
 )
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.formats import Format
 from murmura.protocols.gossip.catching_up import LEAD_MIN
 from murmura.protocols.gossip.events import (
     AdoptModel,
@@ -58,6 +59,7 @@ from murmura.protocols.gossip.joining import offer_wait_s
 from murmura.protocols.gossip.messages import (
     Difference,
     Leaving,
+    Message,
     ModelOffer,
     OfferWanted,
     Push,
@@ -68,13 +70,13 @@ from murmura.protocols.gossip.messages import (
     signed_bytes,
 )
 from murmura.protocols.ids import PeerID
-from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import (
     CALL_FAILURES,
     Answer,
     Incoming,
 )
-from murmura.swarm.calls.endpoints import SHORT, Endpoint
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.gossip.arithmetic import Averaging
 from murmura.swarm.gossip.differences import DifferenceCodec
 from murmura.swarm.gossip.final import FinalModel
@@ -91,6 +93,7 @@ from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.abandoned import Abandoned
 from murmura.swarm.state.part import Part
+from murmura.swarm.state.rpcs import STATE
 from murmura.swarm.state.snapshot import Snapshot, expected_specs
 from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots, run_sized
 from murmura.swarm.whole_model.peer import Hooks, RunBatch, WholeModelPeer
@@ -98,6 +101,8 @@ from murmura.swarm.whole_model.peer import Hooks, RunBatch, WholeModelPeer
 log = logging.getLogger(__name__)
 
 GOSSIP_SERVICE: Final = "gossip"
+_MESSAGES: Final = Format(decode_message_untrusted, encode_message)
+GOSSIP: Final = Rpc(GOSSIP_SERVICE, _MESSAGES, _MESSAGES)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -116,9 +121,7 @@ class GossipHooks(Hooks):
 class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
     """I/O shell of `protocols.gossip.gossip`. See `Gossip` for the arguments that they share."""
 
-    SERVICE = GOSSIP_SERVICE
-    encode = staticmethod(encode_message)
-    decode_untrusted = staticmethod(decode_message_untrusted)
+    RPC = GOSSIP
     core: Gossip
     _hooks: GossipHooks
 
@@ -235,10 +238,8 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
 
     def wire(self) -> dict[str, Endpoint]:
         """Return the services `gossip` and `state`."""
-        return {
-            GOSSIP_SERVICE: Endpoint(self.answer, lambda sender: self.limits),
-            STATE_SERVICE: Endpoint(self.snapshots.answer, lambda sender: SHORT),
-        }
+        gossip = GOSSIP.serve(self.answer, limits_for=lambda sender: self.limits)
+        return gossip | STATE.serve(self.snapshots.answer)
 
     # --- effects ---
 
@@ -432,16 +433,16 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
 
     # --- request handlers ---
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @GOSSIP.handler
+    async def answer(self, incoming: Incoming, message: Message) -> Message | Answer:
         """Handle one call or cast to the `gossip` service."""
-        message = decode_message_untrusted(incoming.message)
         match message:
             case Push() | ReferenceWanted() | Difference():
-                return Answer(encode_message(await self._receiver.take(incoming, message)))
+                return await self._receiver.take(incoming, message)
             case OfferWanted():
                 incoming.timeout.deadline += self._offer_s
                 async with self._offer_lock:  # one copy, however many ask
-                    return Answer(encode_message(await self._offer()))
+                    return await self._offer()
             case Leaving() | Report():
                 return self._heard(incoming, message)
             case _:

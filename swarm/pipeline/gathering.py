@@ -11,8 +11,7 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import encode
-from murmura.protocols.state_calls import STATE_SERVICE, StateCall
+from murmura.protocols.state_calls import StateCall
 from murmura.swarm.calls import CALL_FAILURES, CallError, Refusal
 from murmura.swarm.export.stored_model import StoredModel, parameters_of
 from murmura.swarm.hosting.spool import SpooledTensors
@@ -22,6 +21,7 @@ from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import parameter_specs, part_name, stage_specs
 from murmura.swarm.pipeline.stage.pinned import pinned_name
 from murmura.swarm.resources import Resources
+from murmura.swarm.state.rpcs import STATE
 from murmura.swarm.state.transfer import Fetch, FetchError
 
 _TRIES: Final = 20
@@ -140,9 +140,9 @@ class Gathering:
         return partial(self._download_state, donor, stage, step)
 
     async def _ask(self, donor: PeerID, part: str, step: int) -> None:
-        call = encode(StateCall(part=part, version=step))
+        call = StateCall(part=part, version=step)
         deadline_s = self._peer.run_spec.deadlines.ceiling_s
-        await self._resources.caller.call(donor, STATE_SERVICE, call, deadline_s=deadline_s)
+        await STATE.ask(self._resources.caller, donor, call, timeout_s=deadline_s)
 
     async def _download(self, donor: PeerID, stage: int, step: int) -> Mapping[str, Tensor]:
         specs = await self._resources.compute.run_own(parameter_specs, self._peer.run_spec, stage)

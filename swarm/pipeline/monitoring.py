@@ -5,12 +5,12 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
 import trio
 
+from murmura.protocols.formats import EMPTY, Format
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.holders import Holders
@@ -23,9 +23,8 @@ from murmura.protocols.pipeline.performance import (
     performance_untrusted,
 )
 from murmura.protocols.pipeline.view import Member, Record
-from murmura.protocols.schema import encode
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming
-from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.calls import Caller, Incoming
+from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.planning.bottleneck import (
     Bottleneck,
@@ -40,12 +39,17 @@ from murmura.swarm.pipeline.stage.throughput import StepMeter
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
 
 _ASKED_MAX: Final = 64
-_CALL_S: Final = 15.0
 _SPREAD_S: Final = 1.0
 """The time in which the other members learn of a record."""
 _REST_S_PER_MEMBER: Final = 1.0
 _LOADING_POLL_S: Final = 10.0
-_LIMITS: Final = Limits(header_bytes_max=1024, body_bytes_max=0, tensors_max=0)
+PERFORMANCE: Final = Rpc(
+    PERFORMANCE_SERVICE,
+    EMPTY,
+    Format(performance_untrusted),
+    timeout_s=15.0,
+    limits=Limits(header_bytes_max=1024, body_bytes_max=0, tensors_max=0),
+)
 
 
 class Monitor:
@@ -64,7 +68,7 @@ class Monitor:
         capacity: Capacity | None,
         is_advancing: Callable[[], bool],
     ) -> None:
-        self.endpoint = Endpoint(self._answer, lambda sender: _LIMITS)
+        self.endpoint = PERFORMANCE.endpoint(self._answer)
         self._peer = peer
         self._run = peer.run_spec
         self._caller = caller
@@ -119,21 +123,12 @@ class Monitor:
 
     async def ask(self, peers: Collection[PeerID]) -> dict[PeerID, Performance]:
         """Return this node's report, and those of the peers that answer."""
-        reports = {self._peer.me: self._own()}
+        own = {self._peer.me: self._own()}
+        return own | await PERFORMANCE.ask_all(self._caller, sorted({*peers} - own.keys()), None)
 
-        async def ask_one(peer: PeerID) -> None:
-            with suppress(*CALL_FAILURES):
-                answer = await self._caller.call(peer, PERFORMANCE_SERVICE, {}, deadline_s=_CALL_S)
-                with self._caller.guard.blaming(peer):
-                    reports[peer] = performance_untrusted(answer.message)
-
-        async with trio.open_nursery() as nursery:
-            for peer in sorted({*peers} - {self._peer.me}):
-                nursery.start_soon(ask_one, peer)
-        return reports
-
-    async def _answer(self, incoming: Incoming) -> Answer:
-        return Answer(encode(self._own()))
+    @PERFORMANCE.handler
+    async def _answer(self, incoming: Incoming, request: None) -> Performance:
+        return self._own()
 
     def _own(self) -> Performance:
         capacity = None if self._peer.draining else self._capacity

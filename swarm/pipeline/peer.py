@@ -24,7 +24,7 @@ import trio
 from murmura.protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.pipeline.calls import ClaimCall, SettleCall, stage_call_untrusted
+from murmura.protocols.pipeline.calls import ClaimCall, SettleCall
 from murmura.protocols.pipeline.events import (
     Admitted,
     ApplyStep,
@@ -48,20 +48,17 @@ from murmura.protocols.pipeline.events import (
 from murmura.protocols.pipeline.grants import Verifier, statement
 from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.messages import (
-    LEDGER_SERVICE,
     Announcement,
     HeldState,
     Lease,
     Message,
-    decode_message_untrusted,
-    encode_message,
 )
 from murmura.protocols.pipeline.progress import reduce_bytes_max, transfer_s, work_s_max
 from murmura.protocols.pipeline.restart_messages import (
     GoBack,
     Offer,
+    RestartCast,
     Running,
-    decode_restart_untrusted,
 )
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.term import shown
@@ -88,7 +85,6 @@ from murmura.protocols.ports import VerifySignature
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.judging import remedy
 from murmura.protocols.state_calls import StateCall
-from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import (
     Answer,
     Caller,
@@ -121,8 +117,10 @@ from murmura.swarm.pipeline.trainer.shell import TrainerShell
 from murmura.swarm.pipeline.transfer.direct import DirectTransfer, room_for_transfers
 from murmura.swarm.pipeline.transfer.lanes import backlog_s
 from murmura.swarm.pipeline.transfer.progress import ProgressService
+from murmura.swarm.pipeline.transfer.rpcs import LEDGER, RESTART, STAGE
 from murmura.swarm.pipeline.transfer.shapes import sent_bytes_max
 from murmura.swarm.state.initial import InitialState
+from murmura.swarm.state.rpcs import STATE
 from murmura.swarm.state.transfer import Snapshots
 
 log = logging.getLogger(__name__)
@@ -467,7 +465,7 @@ class PipelinePeer:
         if isinstance(effect.message, Lease):
             effect = Send(effect.peer, self._signed(effect.peer, effect.message))
         if effect.peer != self.me:
-            self._caller.cast_nowait(effect.peer, LEDGER_SERVICE, encode_message(effect.message))
+            LEDGER.tell(self._caller, effect.peer, effect.message)
             return
         now_s = trio.current_time()
         if isinstance(effect.message, Lease):
@@ -478,13 +476,12 @@ class PipelinePeer:
         said = statement(self.run_spec.phase_id, trainer, lease.grant(self.me))
         return dataclasses.replace(lease, signature=self._sign(said))
 
-    async def answer_ledger(self, incoming: Incoming) -> Answer:
+    @LEDGER.handler
+    async def answer_ledger(self, incoming: Incoming, message: Message | None) -> None:
         """Handle one cast of the `ledger` service. A call is a probe, and gets an empty reply."""
-        if incoming.message is not None:
-            message = decode_message_untrusted(incoming.message)
+        if message is not None:
             self._prober.heard(incoming.peer)
             self._take(incoming.peer, message)
-        return Answer()
 
     def _take(self, peer: PeerID, message: Message) -> None:
         if self._founder or self._is_muted:
@@ -511,7 +508,7 @@ class PipelinePeer:
     async def answer_stage(self, incoming: Incoming) -> Answer:
         """Answer one call of the `stage` service."""
         if self.host is None:
-            call = stage_call_untrusted(incoming.message)
+            call = STAGE.request.decode_untrusted(incoming.message)
             if self.ledger.member is not None and isinstance(call, SettleCall | ClaimCall):
                 tally = TallyHost(self._grants, lambda: self.ledger)
                 return tally.answer_question(incoming.peer, call)
@@ -675,14 +672,14 @@ class PipelinePeer:
             return
         self.feed(Heard(trio.current_time(), peer, announcement))
 
-    async def answer_state(self, incoming: Incoming) -> Answer:
+    @STATE.handler
+    async def answer_state(self, incoming: Incoming, call: StateCall) -> Answer:
         """Answer one call of the `state` service: for the hosted stage, an export, the best model or the initial checkpoint."""
         if self.initial is not None and self.initial.is_asked(incoming.message):
             return await self.initial.snapshots.answer(incoming)
-        part = decode_untrusted(StateCall, incoming.message).part
-        if part.startswith(PINNED_PREFIX):
+        if call.part.startswith(PINNED_PREFIX):
             return await self.state.pinned.answer(incoming)
-        if part.startswith(BEST_PREFIX):
+        if call.part.startswith(BEST_PREFIX):
             return await self._best_snapshots.answer(incoming)
         return await self.snapshots.answer(incoming)
 
@@ -802,9 +799,9 @@ class PipelinePeer:
             note=self.hooks.record_learned,
         )
 
-    async def answer_restart(self, incoming: Incoming) -> Answer:
+    @RESTART.handler
+    async def answer_restart(self, incoming: Incoming, message: RestartCast) -> None:
         """Handle one cast of the `restart` service. A member with a quorum tells restarted nodes that the run is live."""
-        message = decode_restart_untrusted(incoming.message)
         record = self.ledger.record
         if self.ledger.member is not None and record is not None:
             if isinstance(message, Running) and not self.draining:
@@ -812,7 +809,6 @@ class PipelinePeer:
             self.rollback.heard(incoming.peer, message, record)
         elif self.restarting is not None and not isinstance(message, GoBack):
             self.restarting.heard(incoming.peer, message)
-        return Answer()
 
     @property
     def _is_muted(self) -> bool:

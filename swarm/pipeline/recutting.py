@@ -17,8 +17,6 @@ from torch import Tensor
 from murmura.protocols.amendments.amendment import Recut
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.performance import Performance
-from murmura.protocols.state_calls import StateCall
-from murmura.protocols.untrusted import decode_untrusted
 from murmura.protocols.validation import Validation
 from murmura.swarm.calls import Answer, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
@@ -50,6 +48,7 @@ from murmura.swarm.state.portable import (
     portable_specs,
     portable_state,
 )
+from murmura.swarm.state.rpcs import STATE
 from murmura.swarm.state.start import parameters_file
 from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots
 
@@ -111,7 +110,7 @@ class StageRecutter:
         """Add the stage's portable state to the `state` service."""
 
         async def answer(incoming: Incoming) -> Answer:
-            is_ours = decode_untrusted(StateCall, incoming.message).part.startswith(_PREFIX)
+            is_ours = STATE.request.decode_untrusted(incoming.message).part.startswith(_PREFIX)
             return await (self._snapshots.answer if is_ours else state.answer)(incoming)
 
         return Endpoint(answer, state.limits_for)

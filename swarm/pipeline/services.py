@@ -14,28 +14,25 @@ import trio
 
 from murmura.protocols.frames import DTYPE_BYTES, Limits
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.calls import PUSH_SERVICE, STAGE_SERVICE
-from murmura.protocols.pipeline.messages import LEDGER_SERVICE
-from murmura.protocols.pipeline.progress import PROGRESS_SERVICE
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.ports import Host, Signer, VerifySignature
 from murmura.protocols.run import RunSpec
-from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import Guard
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.pipeline.announcing import Announcements
 from murmura.swarm.pipeline.peer import PipelinePeer
-from murmura.swarm.pipeline.recovery.merging import RESTART_SERVICE, HistoryEndsError
+from murmura.swarm.pipeline.recovery.merging import HistoryEndsError
 from murmura.swarm.pipeline.recovery.restarting import RestartOptions
 from murmura.swarm.pipeline.reduction.all_reduce import (
-    CHUNK_SERVICE,
-    REDUCE_SERVICE,
+    REDUCE,
+    REDUCE_CHUNK,
     WHOLE_PART_BYTES_MAX,
 )
 from murmura.swarm.pipeline.stage.hooks import PeerHooks
+from murmura.swarm.pipeline.transfer.rpcs import LEDGER, PROGRESS, PUSH, RESTART, STAGE
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.initial import InitialState
-from murmura.swarm.state.start_calls import START_SERVICE
+from murmura.swarm.state.rpcs import START, STATE
 
 JOINED_MICROBATCHES: Final = 4
 """The limit on queued microbatches that are batched together. More would delay the first one too long."""
@@ -130,20 +127,17 @@ def wire_of(peer: PipelinePeer) -> Mapping[str, Endpoint]:
         known = peer.knows(sender)
         return _no_tensors(limits.header_bytes_max if known else SHORT_HEADER_BYTES)
 
-    def short(sender: PeerID) -> Limits:
-        return _no_tensors(SHORT_HEADER_BYTES)
-
-    return {
-        LEDGER_SERVICE: Endpoint(peer.answer_ledger, of_ledger, ended=peer.hung_up),
-        RESTART_SERVICE: Endpoint(peer.answer_restart, of_ledger),
-        STAGE_SERVICE: Endpoint(peer.answer_stage, lambda sender: work),
-        PUSH_SERVICE: Endpoint(peer.answer_push, lambda sender: work),
-        REDUCE_SERVICE: Endpoint(peer.reduction.answer, short),
-        CHUNK_SERVICE: Endpoint(peer.reduction.answer_chunk, short),
-        PROGRESS_SERVICE: Endpoint(peer.progress.answer, short),
-        STATE_SERVICE: Endpoint(peer.answer_state, short),
-        START_SERVICE: Endpoint(peer.answer_start, short),
-    }
+    return (
+        LEDGER.serve(peer.answer_ledger, limits_for=of_ledger, ended=peer.hung_up)
+        | RESTART.serve(peer.answer_restart, limits_for=of_ledger)
+        | STAGE.serve(peer.answer_stage, limits_for=lambda sender: work)
+        | PUSH.serve(peer.answer_push, limits_for=lambda sender: work)
+        | REDUCE.serve(peer.reduction.answer)
+        | REDUCE_CHUNK.serve(peer.reduction.answer_chunk)
+        | PROGRESS.serve(peer.progress.answer)
+        | STATE.serve(peer.answer_state)
+        | START.serve(peer.answer_start)
+    )
 
 
 def _no_tensors(header_bytes_max: int) -> Limits:

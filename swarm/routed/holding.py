@@ -8,17 +8,14 @@ from typing import Any, Final
 
 import trio
 
-from murmura.protocols.frames import Limits
 from murmura.protocols.routed.card import Card, by_name, expert_name
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.mode import NotReadyError, RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.routed.checking import PayloadCheck
-from murmura.swarm.routed.replication import SERVICE, Replication
+from murmura.swarm.routed.replication import LIBRARY, Replication
 from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 
-_LISTING: Final = Limits(header_bytes_max=256 << 10, body_bytes_max=0, tensors_max=0)
-"""A card takes up to 290 bytes."""
 _CONFIRM_S: Final = 10.0
 _LEAVE_S: Final = 2.0
 
@@ -26,7 +23,7 @@ _LEAVE_S: Final = 2.0
 class Holding:
     """Replicates experts, and signs this member's cards. Implements `swarm.mode.Duty`."""
 
-    limits = replace(_LISTING, body_bytes_max=MANIFEST_BYTES_MAX, tensors_max=1)
+    limits = replace(LIBRARY.limits, body_bytes_max=MANIFEST_BYTES_MAX, tensors_max=1)
 
     def __init__(self, context: RunContext) -> None:
         self._context = context
@@ -37,7 +34,7 @@ class Holding:
     def wire(self) -> Mapping[str, Endpoint]:
         if self.replication is None:
             return {}
-        return {SERVICE: Endpoint(self.replication.answer, lambda peer: _LISTING)}
+        return LIBRARY.serve(self.replication.answer)
 
     async def run(
         self,

@@ -13,6 +13,8 @@ import trio
 
 from murmura.protocols.core import Blame, ContactsFound, LookForContacts
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.formats import plain
+from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.routed import events
@@ -20,9 +22,8 @@ from murmura.protocols.routed.card import Card, Listing
 from murmura.protocols.routed.catalog import Catalog
 from murmura.protocols.routed.replicator import Replicator
 from murmura.protocols.routed.settings import RoutedSpec
-from murmura.protocols.schema import encode
-from murmura.protocols.untrusted import decode_untrusted
-from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
+from murmura.swarm.calls import CALL_FAILURES, Incoming
+from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.driver import Driver
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.mode import RunContext
@@ -36,7 +37,14 @@ from murmura.swarm.state.chunks import FetchError
 log = logging.getLogger(__name__)
 
 SERVICE: Final = "library"
-_CALL_S: Final = 20.0
+LIBRARY: Final = Rpc(
+    SERVICE,
+    plain(Listing),
+    plain(Listing),
+    timeout_s=20.0,
+    limits=Limits(header_bytes_max=256 << 10, body_bytes_max=0, tensors_max=0),
+)
+"""A listing has a card for each expert, of up to 290 bytes."""
 
 
 class Replication:
@@ -151,19 +159,18 @@ class Replication:
     def _found(self, peers: Sequence[PeerID]) -> None:
         self._driver.feed(ContactsFound(trio.current_time(), tuple(peers)))
 
-    async def answer(self, incoming: Incoming) -> Answer:
-        listing = decode_untrusted(Listing, incoming.message)
+    @LIBRARY.handler
+    async def answer(self, incoming: Incoming, listing: Listing) -> Listing:
         self._driver.feed(events.Called(trio.current_time(), incoming.peer, listing))
         if self.core.must_store:
             await self._try_to_store()  # the reply confirms withdrawals
-        return Answer(encode(self.core.confirmed))
+        return self.core.confirmed
 
     async def _exchange(self, peer: PeerID, ours: Listing) -> None:
         caller = self._resources.caller
         try:
-            answer = await caller.call(peer, SERVICE, encode(ours), deadline_s=_CALL_S)
+            theirs = await LIBRARY.ask(caller, peer, ours)
             with caller.guard.blaming(peer):
-                theirs = decode_untrusted(Listing, answer.message)
                 self._driver.feed(events.Exchanged(trio.current_time(), peer, theirs))
         except CALL_FAILURES as error:
             log.debug("no listing: peer=%s reason=%s", peer, error)

@@ -18,16 +18,16 @@ from murmura.protocols.fingerprint import (
     PageRequest,
     digest_of,
 )
+from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import encode
-from murmura.protocols.untrusted import decode_untrusted
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming
-from murmura.swarm.calls.endpoints import SHORT, Endpoint
+from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.calls.rpc import Rpc
 
 log = logging.getLogger(__name__)
 
 _POLL_S: Final = 1.0
-_PAGE_TIMEOUT_S: Final = 10.0
+FINGERPRINT: Final = Rpc(FINGERPRINT_SERVICE, plain(PageRequest), plain(Page), timeout_s=10.0)
 _PEER_TIMEOUT_S: Final = 60.0
 _KNOWN_MAX: Final = 64
 
@@ -60,7 +60,7 @@ class FingerprintExchange:
         self._wake = trio.Event()
 
     def wire(self) -> dict[str, Endpoint]:
-        return {FINGERPRINT_SERVICE: Endpoint(self._answer, lambda sender: SHORT)}
+        return FINGERPRINT.serve(self._answer)
 
     async def run(self) -> None:
         """Compare with members as they join, until cancelled."""
@@ -106,12 +106,9 @@ class FingerprintExchange:
         self._report(peer, theirs)
 
     async def _fetch(self, peer: PeerID, index: int) -> Page:
-        answer = await self._caller.call(
-            peer, FINGERPRINT_SERVICE, encode(PageRequest(index)), deadline_s=_PAGE_TIMEOUT_S
-        )
-        with self._caller.guard.blaming(peer):
-            return decode_untrusted(Page, answer.message)
+        return await FINGERPRINT.ask(self._caller, peer, PageRequest(index))
 
-    async def _answer(self, incoming: Incoming) -> Answer:
-        start = decode_untrusted(PageRequest, incoming.message).index * PAGE_ENTRIES
-        return Answer(encode(Page(self._digest, dict(self._entries[start : start + PAGE_ENTRIES]))))
+    @FINGERPRINT.handler
+    async def _answer(self, incoming: Incoming, request: PageRequest) -> Page:
+        start = request.index * PAGE_ENTRIES
+        return Page(self._digest, dict(self._entries[start : start + PAGE_ENTRIES]))

@@ -20,8 +20,6 @@ from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import ErrorCode
 from murmura.protocols.run import DeadlineSpec
-from murmura.protocols.run.public import STATUS_SERVICE, public_status_untrusted
-from murmura.protocols.schema import encode_for_peers
 from murmura.protocols.staged_inference.calls import (
     GENERATE_SERVICE,
     IDLE_S,
@@ -43,6 +41,8 @@ from murmura.swarm.calls import (
     Refusal,
     WireTensor,
 )
+from murmura.swarm.public_rpcs import BRIEF, STATUS
+from murmura.swarm.staged_inference.rpcs import GENERATE
 from murmura.swarm.staged_inference.tensors import check_untrusted
 
 log = logging.getLogger(__name__)
@@ -187,9 +187,7 @@ class GenerationClient:
                 raise CallError(peer, refusal.reply.code, refusal.reply.reason) from refusal
         if is_evaluation(call) and peer not in self._evaluators:
             await self._check_release(peer, deadline_s)
-        answer = await self._caller.call(
-            peer, GENERATE_SERVICE, encode_for_peers(call), tensors, deadline_s=deadline_s
-        )
+        answer = await GENERATE.exchange(self._caller, peer, call, tensors, timeout_s=deadline_s)
         expected: tuple[TensorSpec, ...] = ()
         if isinstance(call, FeedCall):
             expected = self.shapes.outputs(call.stage, call.count, scored=bool(call.targets))
@@ -201,8 +199,8 @@ class GenerationClient:
         """Raise CallError if the peer is too old to evaluate. One that does not say is tried."""
         software = ""
         with suppress(*CALL_FAILURES):
-            answer = await self._caller.call(peer, STATUS_SERVICE, {}, deadline_s=deadline_s)
-            software = public_status_untrusted(answer.message).software or ""
+            status = await STATUS.ask(self._caller, peer, BRIEF, timeout_s=deadline_s)
+            software = status.software or ""
         if not can_evaluate(software):
             raise CallError(peer, "bad-request", "evaluation needs version 0.4.0 or later")
         self._evaluators.add(peer)

@@ -20,7 +20,6 @@ from murmura.protocols.staged_inference.calls import (
     FeedCall,
     ReleaseCall,
     Shapes,
-    call_untrusted,
 )
 from murmura.protocols.staged_inference.sessions import RefusedError, Sessions
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
@@ -31,6 +30,7 @@ from murmura.swarm.hosting.memory import is_device_full
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.kinds.models.base import Cache
 from murmura.swarm.staged_inference.decoder import CacheSize, Decoder
+from murmura.swarm.staged_inference.rpcs import GENERATE
 from murmura.swarm.staged_inference.tensors import check_untrusted
 
 log = logging.getLogger(__name__)
@@ -119,9 +119,10 @@ class GenerationServer:
             if hosted.version in served.sessions.steps:
                 served.decoder.keep(hosted)
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @GENERATE.handler
+    async def answer(self, incoming: Incoming, call: Call) -> Answer:
         """The handshake has checked that the peer belongs to the run."""
-        return await self.serve(incoming.peer, call_untrusted(incoming.message), incoming.tensors)
+        return await self.serve(incoming.peer, call, incoming.tensors)
 
     async def serve(self, peer: PeerID, call: Call, tensors: Sequence[WireTensor]) -> Answer:
         """Raises Refusal and RemoteProtocolError."""

@@ -11,6 +11,7 @@ import math
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Protocol
 
 import trio
@@ -18,20 +19,19 @@ import trio
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import encode
 from murmura.protocols.state_calls import STATE_SERVICE, StateCall, StateReply
-from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import (
     CALL_FAILURES,
-    Answer,
     Caller,
     CallError,
     CallTimeoutError,
     WireTensor,
 )
+from murmura.swarm.calls.rpc import Response
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.state.fetch import ChunkRequest, FetchPlan
 from murmura.swarm.state.manifest import Manifest, manifest_untrusted
+from murmura.swarm.state.rpcs import STATE
 
 log = logging.getLogger(__name__)
 
@@ -84,7 +84,10 @@ class ChunkFetch:
         self._codec = codec
         self._part = part
         self._version = version
-        self._service = service
+        self._manifests = replace(STATE, name=service, timeout_s=_MANIFEST_S)
+        self._chunks = replace(
+            STATE, name=service, timeout_s=_CHUNK_S, rate_min=CHUNK_BYTES_PER_S_MIN
+        )
         self._progress = progress
 
     async def manifest(self, donors: Sequence[PeerID]) -> tuple[PeerID, Manifest]:
@@ -125,12 +128,14 @@ class ChunkFetch:
     async def _manifest_of(self, donor: PeerID, version: int | None) -> Manifest:
         """Ask one donor for its manifest. Raises one of CALL_FAILURES."""
         call = StateCall(part=self._part, version=version)
-        answer: Answer | Exception = CallTimeoutError(donor, self._service, _MANIFEST_S)
+        answer: Response[StateReply] | Exception = CallTimeoutError(
+            donor, self._manifests.name, _MANIFEST_S
+        )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cancel_if_silent, donor, nursery.cancel_scope)
             try:
-                answer = await self._caller.call(
-                    donor, self._service, encode(call), deadline_s=_MANIFEST_S + self._prepare_s
+                answer = await self._manifests.exchange(
+                    self._caller, donor, call, timeout_s=_MANIFEST_S + self._prepare_s
                 )
             except CALL_FAILURES as error:
                 answer = error  # raised outside, where it is not wrapped in a group
@@ -138,18 +143,17 @@ class ChunkFetch:
         if isinstance(answer, Exception):
             raise answer
         with self._caller.guard.blaming(donor):
-            reply = decode_untrusted(StateReply, answer.message)
             raw = _one_tensor_untrusted(answer)
-            return await self._codec.run_own(manifest_untrusted, raw, reply.root)
+            return await self._codec.run_own(manifest_untrusted, raw, answer.message.root)
 
     async def _cancel_if_silent(self, donor: PeerID, scope: trio.CancelScope) -> None:
         """Probe with a version that does not exist, which a running donor refuses immediately."""
-        probe = encode(StateCall(part=self._part, version=_NO_VERSION, chunk=0))
+        probe = StateCall(part=self._part, version=_NO_VERSION, chunk=0)
         with suppress(*CALL_FAILURES):
             while True:
                 await trio.sleep(_MANIFEST_S)
                 with suppress(CallError):
-                    await self._caller.call(donor, self._service, probe, deadline_s=_MANIFEST_S)
+                    await self._manifests.ask(self._caller, donor, probe)
         scope.cancel()
 
     async def run(self, plan: FetchPlan, target: Target, manifest: Manifest) -> None:
@@ -194,15 +198,8 @@ class ChunkFetch:
     ) -> None:
         call = StateCall(part=self._part, version=manifest.version, chunk=request.chunk)
         try:
-            answer = await self._caller.call(
-                request.donor,
-                self._service,
-                encode(call),
-                deadline_s=_CHUNK_S,
-                rate_min=CHUNK_BYTES_PER_S_MIN,
-            )
+            answer = await self._chunks.exchange(self._caller, request.donor, call)
             with self._caller.guard.blaming(request.donor):
-                reply = decode_untrusted(StateReply, answer.message)
                 data = _one_tensor_untrusted(answer)
         except CallError as error:
             if error.code == "busy":
@@ -214,7 +211,7 @@ class ChunkFetch:
         except CALL_FAILURES:
             plan.on_failure(request.donor, request.chunk)
             return
-        if reply.root != manifest.root:
+        if answer.message.root != manifest.root:
             # Its state differs from the manifest donor's. We cannot tell here which one is wrong.
             plan.on_failure(request.donor, request.chunk)
             return
@@ -240,7 +237,7 @@ def as_bytes_tensor(data: bytes | memoryview) -> WireTensor:
     return WireTensor(TensorSpec("uint8", (len(data),)), memoryview(data))
 
 
-def _one_tensor_untrusted(answer: Answer) -> memoryview:
+def _one_tensor_untrusted(answer: Response[StateReply]) -> memoryview:
     if len(answer.tensors) != 1 or answer.tensors[0].spec.dtype != "uint8":
         raise RemoteProtocolError("a snapshot comes as one tensor of bytes")
     return answer.tensors[0].data

@@ -24,7 +24,6 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.run import StartSpec, start_digest
-from murmura.protocols.schema import encode
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
@@ -34,6 +33,7 @@ from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, d
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
 from murmura.swarm.state.part import Part, PartFacts
 from murmura.swarm.state.portable import read_state
+from murmura.swarm.state.rpcs import START
 from murmura.swarm.state.start import (
     FETCHED,
     Files,
@@ -46,10 +46,8 @@ from murmura.swarm.state.start import (
 )
 from murmura.swarm.state.start_calls import (
     FILES_MAX,
-    START_SERVICE,
     StartFile,
     StartReply,
-    start_reply_untrusted,
 )
 from murmura.swarm.state.tensor_file import TensorReader
 from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots
@@ -63,7 +61,6 @@ _WITHHELD: Final = (
     " run's file with `murmura run --run FILE --join INVITE`"
 )
 _AGAIN_S: Final = 1.0
-_CALL_S: Final = 10.0
 _SNAPSHOTS_MAX: Final = 3
 _FAULTY_MAX: Final = 3
 _GROUPS_MAX: Final = 4096
@@ -249,10 +246,7 @@ class InitialState:
 
     async def _ask(self, peer: PeerID, replies: dict[PeerID, StartReply]) -> None:
         try:
-            answer = await self._caller.call(peer, START_SERVICE, {}, deadline_s=_CALL_S)
-            with self._caller.guard.blaming(peer):
-                # In a thread: thousands of files take a quarter of a second.
-                replies[peer] = await trio.to_thread.run_sync(start_reply_untrusted, answer.message)
+            replies[peer] = await START.ask(self._caller, peer, None)
         except CALL_FAILURES as error:
             log.info("checkpoint query failed: peer=%s reason=%s", peer, error)
 
@@ -346,10 +340,11 @@ class InitialState:
         return {
             **wire,
             STATE_SERVICE: Endpoint(answer_state, state.limits_for),
-            START_SERVICE: Endpoint(self.answer, state.limits_for),
+            **START.serve(self.answer),
         }
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @START.handler
+    async def answer(self, incoming: Incoming, request: None) -> StartReply:
         """Handle a `start` call by listing the local files."""
         here = await self._scanned()
         chosen = (
@@ -361,7 +356,7 @@ class InitialState:
             StartFile(m.part, m.epoch, m.sha256, m.written_unix_s, tuple(m.tensors))
             for m in (c.manifest for c in chosen.values())
         ]
-        return Answer(encode(StartReply(tuple(files[:FILES_MAX]))))
+        return StartReply(tuple(files[:FILES_MAX]))
 
     def _part(self, name: str) -> Part | None:
         """Offer a local file as a part. The codec thread reads and verifies it."""

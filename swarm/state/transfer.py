@@ -15,15 +15,14 @@ from torch import Tensor
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import encode
 from murmura.protocols.state_calls import StateCall, StateReply
-from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import Answer, Caller, Incoming, Refusal
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.state.chunks import PREPARE_BYTES_PER_S, ChunkFetch, FetchError, as_bytes_tensor
 from murmura.swarm.state.fetch import FetchPlan
 from murmura.swarm.state.part import Part
+from murmura.swarm.state.rpcs import STATE
 from murmura.swarm.state.snapshot import Packed, Restore, Snapshot
 
 __all__ = ["Fetch", "FetchError", "FetchedState", "Snapshots"]
@@ -117,20 +116,20 @@ class Snapshots:
                 return snapshot
         return self._kept(part, version)
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @STATE.handler
+    async def answer(self, incoming: Incoming, call: StateCall) -> Answer:
         """Answer one call of the `state` service."""
-        call = decode_untrusted(StateCall, incoming.message)
         incoming.timeout.deadline = math.inf  # only local work, which grows with the model
         snapshot = await self._wanted(call)
         reply = StateReply(version=snapshot.manifest.version, root=snapshot.manifest.root)
         if call.chunk is None:
-            return Answer(encode(reply), (as_bytes_tensor(snapshot.manifest.to_bytes()),))
+            return STATE.answer(reply, (as_bytes_tensor(snapshot.manifest.to_bytes()),))
         if call.chunk >= len(snapshot.manifest.chunks):
             raise Refusal("bad-request", f"there are {len(snapshot.manifest.chunks)} chunks")
         if snapshot.spooled is not None:
             data = await self._codec.run_own(snapshot.read, call.chunk)
-            return Answer(encode(reply), (as_bytes_tensor(data),))
-        return Answer(encode(reply), (as_bytes_tensor(snapshot.chunk(call.chunk)),))
+            return STATE.answer(reply, (as_bytes_tensor(data),))
+        return STATE.answer(reply, (as_bytes_tensor(snapshot.chunk(call.chunk)),))
 
     async def _wanted(self, call: StateCall) -> Snapshot:
         """Find or take the snapshot that is asked for. Raises Refusal."""

@@ -11,13 +11,20 @@ from typing import Final
 
 from torch import Tensor
 
+from murmura.protocols.formats import NIL, Format
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.audit import KEPT_MAX
 from murmura.protocols.verification.events import Check
 from murmura.protocols.verification.events import Outcome as Outcome
-from murmura.protocols.verification.messages import ChunkWanted, encode_message
+from murmura.protocols.verification.messages import (
+    ChunkWanted,
+    Committed,
+    decode_message_untrusted,
+    encode_message,
+)
 from murmura.swarm.calls import CALL_FAILURES, Caller, WireTensor
+from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.tensors.wire import from_wire, to_wire
 from murmura.swarm.verification.kept import DOUBT, STEPS_WITHIN, SUM_TOLERANCE, TOLERANCE, Kept
@@ -25,7 +32,9 @@ from murmura.swarm.verification.kept import DOUBT, STEPS_WITHIN, SUM_TOLERANCE, 
 log = logging.getLogger(__name__)
 
 VERIFICATION_SERVICE: Final = "verification"
-_CHUNK_S: Final = 30.0
+_MESSAGES: Final = Format(decode_message_untrusted, encode_message)
+VERIFICATION: Final = Rpc(VERIFICATION_SERVICE, _MESSAGES, NIL, timeout_s=30.0)
+COMMITMENT: Final = VERIFICATION.replying(_MESSAGES.only(Committed))
 
 
 @dataclass(slots=True)
@@ -161,9 +170,7 @@ class Comparing:
 
     async def _request(self, holder: PeerID, wanted: ChunkWanted) -> WireTensor | None:
         try:
-            answer = await self._caller.call(
-                holder, VERIFICATION_SERVICE, encode_message(wanted), deadline_s=_CHUNK_S
-            )
+            answer = await VERIFICATION.exchange(self._caller, holder, wanted)
         except CALL_FAILURES as error:
             log.info("chunk unavailable: peer=%s reason=%s", holder, error)
             return None

@@ -38,9 +38,8 @@ from murmura.protocols.verification.messages import (
     ChunkWanted,
     Commitment,
     Committed,
+    Message,
     Summed,
-    decode_message_untrusted,
-    encode_message,
     group_digest,
     place_of,
     sum_subject,
@@ -51,7 +50,11 @@ from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Refusal
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.driver import Driver
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.verification.comparing import VERIFICATION_SERVICE, Comparing
+from murmura.swarm.verification.comparing import (
+    COMMITMENT,
+    VERIFICATION,
+    Comparing,
+)
 from murmura.swarm.verification.kept import HASH_BYTES, Kept
 from murmura.swarm.verification.signed import SignedPlaces
 
@@ -132,7 +135,7 @@ class Verifier:
             await self._driver.run()
 
     def wire(self, limits: Limits) -> Mapping[str, Endpoint]:
-        return {VERIFICATION_SERVICE: Endpoint(self.answer, lambda peer: limits)}
+        return VERIFICATION.serve(self.answer, limits_for=lambda peer: limits)
 
     def _dispatch(self, event: AuditEvent) -> None:
         for effect in self.core.handle(event):
@@ -141,7 +144,7 @@ class Verifier:
     def _perform(self, effect: AuditEffect) -> None:
         match effect:
             case Send(peer, message):
-                self._caller.cast_nowait(peer, VERIFICATION_SERVICE, encode_message(message))
+                VERIFICATION.tell(self._caller, peer, message)
             case Blame(peer, reason):
                 self._caller.guard.fault(peer, RemoteProtocolError(reason, peer))
             case Check():
@@ -262,18 +265,11 @@ class Verifier:
     async def _trade(self, kept: Kept, peer: PeerID, deadline_s: float) -> None:
         """Exchange commitments with a member."""
         try:
-            answer = await self._caller.call(
-                peer,
-                VERIFICATION_SERVICE,
-                encode_message(kept.own),
-                (_wire(kept.table),),
-                deadline_s=deadline_s,
+            answer = await COMMITMENT.exchange(
+                self._caller, peer, kept.own, (_wire(kept.table),), timeout_s=deadline_s
             )
             with self._caller.guard.blaming(peer):
-                message = decode_message_untrusted(answer.message)
-                if not isinstance(message, Committed):
-                    raise RemoteProtocolError("sent an unexpected response to a commitment")
-                self._take_commitment(kept, peer, message, answer.tensors)
+                self._take_commitment(kept, peer, answer.message, answer.tensors)
         except (PeerUnreachableError, StreamClosedError, RemoteProtocolError) as error:
             log.info("no commitment: peer=%s reason=%s", peer, error)
             kept.refuse(peer)
@@ -372,19 +368,19 @@ class Verifier:
 
     # --- request handlers ---
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @VERIFICATION.handler
+    async def answer(self, incoming: Incoming, message: Message) -> Answer | None:
         """Handle one call or cast to the `verification` service."""
-        message = decode_message_untrusted(incoming.message)
         match message:
             case Committed(commitment):
                 kept = await self._kept_soon(commitment.place)
                 self._take_commitment(kept, incoming.peer, message, incoming.tensors)
-                return Answer(encode_message(kept.own), (_wire(kept.table),))
+                return COMMITMENT.answer(kept.own, (_wire(kept.table),))
             case ChunkWanted():
-                return Answer(None, (self._chunk(message),))
+                return VERIFICATION.answer(None, (self._chunk(message),))
             case _:
                 self._driver.feed(Received(trio.current_time(), incoming.peer, message))
-                return Answer()
+                return None
 
     async def _kept_soon(self, place: bytes) -> Kept:
         """Return an exchange, waiting briefly if it has not started here yet. Raises Refusal."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Generic, TypeAlias, TypeVar, assert_never
 
 import trio
@@ -22,10 +22,12 @@ from murmura.protocols.core import (
 )
 from murmura.protocols.divergence import Divergence
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.formats import Format
 from murmura.protocols.ids import PeerID
 from murmura.protocols.validation import Validation
 from murmura.swarm.calls import Answer, Incoming, WireTensor
 from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.driver import Driver
 from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import RunContext
@@ -55,12 +57,24 @@ class Hooks:
 class WholeModelPeer(Generic[EventT, EffectT]):
     """The shell of a core. `run_batch` runs a training step; by default on the compute thread."""
 
+    RPC: ClassVar[Rpc[Any, Any]]
+    """The service that carries the mode's messages. It replaces the next three attributes."""
     SERVICE: ClassVar[str]
-    """The service that carries the mode's messages."""
     encode: Callable[[Any], Any]
     decode_untrusted: Callable[[Any], Any]
     core: Core[EventT, EffectT]
     divergence: Divergence
+
+    def __init_subclass__(cls) -> None:
+        """Derive `RPC` from the attributes of earlier releases, or those from it."""
+        super().__init_subclass__()
+        if "RPC" in vars(cls):
+            cls.SERVICE = cls.RPC.name
+            cls.encode = staticmethod(cls.RPC.request.encode)
+            cls.decode_untrusted = staticmethod(cls.RPC.request.decode_untrusted)
+        elif "SERVICE" in vars(cls):
+            messages = Format(cls.decode_untrusted, cls.encode)
+            cls.RPC = Rpc(cls.SERVICE, messages, messages)
 
     def __init__(
         self,
@@ -133,7 +147,7 @@ class WholeModelPeer(Generic[EventT, EffectT]):
     def _perform_common(self, effect: CommonEffect) -> None:
         match effect:
             case Send(peer, message):
-                self._caller.cast_nowait(peer, self.SERVICE, self.encode(message))
+                self.RPC.tell(self._caller, peer, message)
             case Blame(peer, reason):
                 self._context.guard.fault(peer, RemoteProtocolError(reason, peer))
             case LookForContacts():
@@ -172,19 +186,7 @@ class WholeModelPeer(Generic[EventT, EffectT]):
         rate_min: float = math.inf,
     ) -> MessageT:
         """Return a member's answer. Raises CALL_FAILURES."""
-        answer = await self._caller.call(
-            peer,
-            self.SERVICE,
-            self.encode(message),
-            tensors,
-            deadline_s=deadline_s,
-            rate_min=rate_min,
-        )
-        with self._caller.guard.blaming(peer):
-            said = self.decode_untrusted(answer.message)
-            if not isinstance(said, kind):
-                wanted = kind[0] if isinstance(kind, tuple) else kind
-                raise RemoteProtocolError(
-                    f"answered with a {type(said).__name__}, not a {wanted.__name__}"
-                )
-        return said
+        kinds = kind if isinstance(kind, tuple) else (kind,)
+        rpc = replace(self.RPC.replying(self.RPC.reply.only(*kinds)), rate_min=rate_min)
+        response = await rpc.exchange(self._caller, peer, message, tensors, timeout_s=deadline_s)
+        return response.message

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import logging
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -17,11 +17,12 @@ from murmura.node.amendments.store import Store
 from murmura.node.files.transfers import Transfers
 from murmura.node.modes import info_of
 from murmura.node.security.allowlist import Allowlist
+from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import Natural, SchemaError, Size, decode, encode
+from murmura.protocols.schema import Natural, Size
 from murmura.protocols.state_calls import PartName
-from murmura.protocols.untrusted import decode_untrusted
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Refusal
+from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Refusal
+from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.state.checkpoint import (
@@ -43,8 +44,6 @@ log = logging.getLogger(__name__)
 SERVICE: Final = "stored"
 COPIES_SERVICE: Final = "copied"
 """Like `SERVICE`, but also for copies of stages, which earlier releases do not expect."""
-_CALL_S: Final = 280.0
-"""A member hashes its checkpoint before it answers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +61,11 @@ class Stored:
     manifest: HexDigest
 
 
+STORED: Final = Rpc(SERVICE, plain(Wanted), plain(Stored), timeout_s=280.0)
+"""Slow, because a member hashes its checkpoint before it answers."""
+COPIED: Final = replace(STORED, name=COPIES_SERVICE)
+
+
 class Gathering:
     def __init__(
         self, transfers: Transfers, allowlist: Allowlist, store: Store, caller: Caller
@@ -73,19 +77,20 @@ class Gathering:
         self._caller = caller
         self._hashing = trio.Lock()
 
-    async def answer(self, incoming: Incoming) -> Answer:
-        return await self._offer(incoming, copies=False)
+    @STORED.handler
+    async def answer(self, incoming: Incoming, wanted: Wanted) -> Stored:
+        return await self._offer(incoming.peer, wanted, copies=False)
 
-    async def answer_with_copies(self, incoming: Incoming) -> Answer:
-        return await self._offer(incoming, copies=True)
+    @COPIED.handler
+    async def answer_with_copies(self, incoming: Incoming, wanted: Wanted) -> Stored:
+        return await self._offer(incoming.peer, wanted, copies=True)
 
-    async def _offer(self, incoming: Incoming, *, copies: bool) -> Answer:
-        wanted = decode_untrusted(Wanted, incoming.message)
+    async def _offer(self, peer: PeerID, wanted: Wanted, *, copies: bool) -> Stored:
         is_shared = self._run.shares_steps
         async with self._hashing:
             find = partial(self._find, wanted, copies=copies)
             found = await trio.to_thread.run_sync(find) if is_shared else None
-            if found is None or self._allowlist.refuses(incoming.peer):
+            if found is None or self._allowlist.refuses(peer):
                 raise Refusal("not-here", "this node does not have that checkpoint")
             try:
                 digest = hashlib.sha256(
@@ -95,7 +100,7 @@ class Gathering:
                 await self._transfers.given.offer(found.file, found.manifest.sha256)
             except OSError as error:
                 raise Refusal("not-here", "that checkpoint has just expired") from error
-        return Answer(encode(Stored(found.manifest.epoch, digest)))
+        return Stored(found.manifest.epoch, digest)
 
     async def gather_current(self, step: int, into: Path, donors: Sequence[PeerID]) -> None:
         phases = await trio.to_thread.run_sync(self._store.checkpoint_folders)
@@ -112,25 +117,23 @@ class Gathering:
                 if await trio.to_thread.run_sync(self._find, wanted):
                     continue
                 peers = await self._transfers.host.peers() if donors is None else donors
-                for service, peer in product((SERVICE, COPIES_SERVICE), peers):
+                for rpc, peer in product((STORED, COPIED), peers):
                     try:
-                        await self._fetch(fetcher, peer, service, wanted, into)
+                        await self._fetch(fetcher, peer, rpc, wanted, into)
                         break
-                    except (
-                        *CALL_FAILURES,
-                        CheckpointRefusedError,
-                        FetchError,
-                        OSError,
-                        SchemaError,
-                    ) as error:
+                    except (*CALL_FAILURES, CheckpointRefusedError, FetchError, OSError) as error:
                         log.info("checkpoint not fetched: peer=%s reason=%s", peer, error)
 
     async def _fetch(
-        self, fetcher: FileFetcher, peer: PeerID, service: str, wanted: Wanted, into: Path
+        self,
+        fetcher: FileFetcher,
+        peer: PeerID,
+        rpc: Rpc[Wanted, Stored],
+        wanted: Wanted,
+        into: Path,
     ) -> None:
         into /= folder_name(wanted.part)
-        answer = await self._caller.call(peer, service, encode(wanted), deadline_s=_CALL_S)
-        stored = decode(Stored, answer.message)
+        stored = await rpc.ask(self._caller, peer, wanted)
         path = into / (stem_of(stored.epoch, wanted.step) + MANIFEST_SUFFIX)
         await fetcher.fetch(path, stored.manifest, [peer], bytes_max=MANIFEST_BYTES_MAX)
         manifest = await trio.to_thread.run_sync(read_manifest, path, self._run.run_id)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -17,14 +16,14 @@ from murmura.node.host.identity import verify_signature
 from murmura.node.participation.participation import Participation
 from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.amendments.hold import HOLD_S, SERVICE, Held, Hold, permit_statement
+from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import encode
-from murmura.protocols.untrusted import decode_untrusted
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Refusal
+from murmura.swarm.calls import Caller, Incoming, Refusal
+from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.mode import NotReadyError
 from murmura.swarm.recutting import Gathered, Recutter, Recutting
 
-_CALL_S: Final = 10.0
+HOLD: Final = Rpc(SERVICE, plain(Hold), plain(Held), timeout_s=10.0)
 _POLL_S: Final = 0.5
 _SETTLE_S: Final = 300.0
 """A member that never reports its step as settled delays a recut by this long."""
@@ -50,12 +49,12 @@ class Holding:
         self._disks = disks
         self._preparing = trio.Lock()
 
-    async def answer(self, incoming: Incoming) -> Answer:
-        hold = decode_untrusted(Hold, incoming.message)
+    @HOLD.handler
+    async def answer(self, incoming: Incoming, hold: Hold) -> Held:
         chain = self._chain()
         if not verify_signature(chain.owner, permit_statement(chain, incoming.peer), hold.permit):
             raise Refusal("bad-request", "only the run's owner may hold it")
-        return Answer(encode(Held(self.hold_here(hold.seconds))))
+        return Held(self.hold_here(hold.seconds))
 
     def hold_here(self, seconds: float = HOLD_S) -> bool:
         """Return whether this node's step is settled."""
@@ -105,17 +104,10 @@ class Holding:
         """Return whether all members that answer are settled."""
         machine = self._participation.machine
         members = set(map(PeerID.from_text, machine.services.described_peers()))
-        settled = [self.hold_here(hold.seconds)]
-
-        async def ask(peer: PeerID) -> None:
-            with suppress(*CALL_FAILURES):
-                answer = await self._caller.call(peer, SERVICE, encode(hold), deadline_s=_CALL_S)
-                settled.append(decode_untrusted(Held, answer.message).is_settled)
-
-        async with trio.open_nursery() as nursery:
-            for peer in members.intersection(await machine.host.peers()):
-                nursery.start_soon(ask, peer)
-        return all(settled)
+        is_settled = self.hold_here(hold.seconds)
+        connected = members.intersection(await machine.host.peers())
+        replies = await HOLD.ask_all(self._caller, connected, hold)
+        return is_settled and all(held.is_settled for held in replies.values())
 
     def _recutter(self) -> Recutter | None:
         training = self._participation.training

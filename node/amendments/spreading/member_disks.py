@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -22,15 +21,15 @@ from murmura.protocols.amendments.disks import (
     furthest,
 )
 from murmura.protocols.amendments.standing import MEMBERS_MAX
+from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import encode
-from murmura.protocols.untrusted import decode_untrusted
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Refusal
+from murmura.swarm.calls import Caller, Incoming, Refusal
+from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.state.checkpoint import Checkpoint, scan
 from murmura.swarm.state.inventory import inventory_of
 
-_CALL_S: Final = 20.0
-"""A member does not answer while it loads torch."""
+DISK: Final = Rpc(SERVICE, EMPTY, plain(Disk), timeout_s=20.0)
+"""Patient, because a member does not answer while it loads torch."""
 _TRIED_STEPS: Final = 3
 
 
@@ -45,10 +44,11 @@ class MemberDisks:
         self._gathering = gathering
         self._reading = trio.Lock()
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @DISK.handler
+    async def answer(self, incoming: Incoming, request: None) -> Disk:
         if self._participation.allowlist.refuses(incoming.peer) or not self._info.stages(self._run):
             raise Refusal("not-here", "this node answers the members of a pipeline only")
-        return Answer(encode(await self._own()))
+        return await self._own()
 
     async def furthest(self) -> Furthest:
         """Any peer's claim counts here, because it can only make an amendment refuse or warn."""
@@ -80,19 +80,10 @@ class MemberDisks:
     async def _ask_all(self) -> dict[PeerID, Disk]:
         participation = self._participation
         disks = {participation.peer_id: await self._own()}
-
-        async def ask(peer: PeerID) -> None:
-            with suppress(*CALL_FAILURES):
-                answer = await self._caller.call(peer, SERVICE, {}, deadline_s=_CALL_S)
-                with participation.machine.guard.blaming(peer):
-                    disk = decode_untrusted(Disk, answer.message)
-                states = tuple(s for s in disk.states if s.step <= self._run.training.steps)
-                if disk.origin == self._run.origin.digest:
-                    disks[peer] = Disk(disk.origin, states)
-
         connected = await participation.machine.host.peers()
         peers = [peer for peer in connected if not participation.allowlist.refuses(peer)]
-        async with trio.open_nursery() as nursery:
-            for peer in peers[:MEMBERS_MAX]:
-                nursery.start_soon(ask, peer)
+        for peer, disk in (await DISK.ask_all(self._caller, peers[:MEMBERS_MAX], None)).items():
+            states = tuple(s for s in disk.states if s.step <= self._run.training.steps)
+            if disk.origin == self._run.origin.digest:
+                disks[peer] = Disk(disk.origin, states)
         return disks

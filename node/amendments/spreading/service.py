@@ -9,15 +9,14 @@ from typing import Any, Final, assert_never
 import trio
 
 from murmura.node.amendments.spreading import gathering
-from murmura.node.amendments.spreading.holding import Holding
-from murmura.node.amendments.spreading.member_disks import MemberDisks
+from murmura.node.amendments.spreading.holding import HOLD, Holding
+from murmura.node.amendments.spreading.member_disks import DISK, MemberDisks
 from murmura.node.amendments.spreading.phase_files import PhaseFiles
-from murmura.node.amendments.spreading.surveying import Surveying
+from murmura.node.amendments.spreading.surveying import STANDING, Surveying
 from murmura.node.amendments.store import Store
 from murmura.node.host.identity import verify_signature
 from murmura.node.host.logs import DISPLAY
 from murmura.node.participation.participation import Participation
-from murmura.protocols.amendments import disks, hold, standing
 from murmura.protocols.amendments.chain import BYTES_MAX, Chain
 from murmura.protocols.amendments.follower import (
     SERVICE,
@@ -33,19 +32,19 @@ from murmura.protocols.amendments.follower import (
 )
 from murmura.protocols.core import Blame, ContactsFound, Received, Send
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import Hello
-from murmura.protocols.schema import encode
-from murmura.protocols.untrusted import decode_untrusted
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming
-from murmura.swarm.calls.endpoints import Endpoint, Endpoints
+from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming
+from murmura.swarm.calls.endpoints import Endpoints
+from murmura.swarm.calls.rpc import Rpc
 
 log = logging.getLogger(__name__)
 
 _LOOK_S: Final = 1.0
-_CALL_S: Final = 60.0
 _LIMITS: Final = Limits(header_bytes_max=BYTES_MAX + (128 << 10), body_bytes_max=0, tensors_max=0)
+AMENDMENTS: Final = Rpc(SERVICE, plain(Message), EMPTY, timeout_s=60.0, limits=_LIMITS)
 
 
 class Amendments:
@@ -93,15 +92,14 @@ class Amendments:
         async with trio.open_nursery() as self._nursery:
             try:
                 await self._nursery.start(self._caller.run)
-                answers = {
-                    SERVICE: self._answer,
-                    gathering.SERVICE: self.gathering.answer,
-                    gathering.COPIES_SERVICE: self.gathering.answer_with_copies,
-                    disks.SERVICE: self.disks.answer,
-                    standing.SERVICE: self.surveying.answer,
-                    hold.SERVICE: self.holding.answer,
-                }
-                await self._endpoints.open({name: Endpoint(fn) for name, fn in answers.items()})
+                await self._endpoints.open(
+                    AMENDMENTS.serve(self._answer)
+                    | gathering.STORED.serve(self.gathering.answer)
+                    | gathering.COPIED.serve(self.gathering.answer_with_copies)
+                    | DISK.serve(self.disks.answer)
+                    | STANDING.serve(self.surveying.answer)
+                    | HOLD.serve(self.holding.answer)
+                )
                 self._nursery.start_soon(self._files.offer, self._active)
                 for effect in self._core.start(trio.current_time()):
                     self._perform(effect)
@@ -141,10 +139,9 @@ class Amendments:
         """Load the amendment that a command has stored. Raises NodeError."""
         self._feed(Amended(trio.current_time(), self._store.newest()))
 
-    async def _answer(self, incoming: Incoming) -> Answer:
-        message = decode_untrusted(Message, incoming.message)
+    @AMENDMENTS.handler
+    async def _answer(self, incoming: Incoming, message: Message) -> None:
         self._feed(Received(trio.current_time(), incoming.peer, message))
-        return Answer({})
 
     def _feed(self, event: Event) -> None:
         for effect in self._core.handle(event):
@@ -208,8 +205,8 @@ class Amendments:
     async def _send(self, peer: PeerID, message: Message) -> None:
         try:
             with suppress(*CALL_FAILURES):  # the core repeats its announcements
-                deadline_s = _LOOK_S if message.refused else _CALL_S
-                await self._caller.call(peer, SERVICE, encode(message), deadline_s=deadline_s)
+                timeout_s = _LOOK_S if message.refused else None
+                await AMENDMENTS.ask(self._caller, peer, message, timeout_s=timeout_s)
             if message.refused:
                 await trio.sleep(_LOOK_S)  # in which it may show a newer chain
                 if self._participation.allowlist.refuses(peer):

@@ -12,12 +12,14 @@ import trio
 from murmura.node.participation.participation import Participation
 from murmura.node.participation.public_status import public_status
 from murmura.protocols.amendments.standing import MEMBERS_MAX, SERVICE, Standing, Survey
+from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
-from murmura.protocols.run.public import STATUS_SERVICE, PublicStatus, public_status_untrusted
-from murmura.protocols.schema import SchemaError, decode, encode
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Refusal
+from murmura.protocols.run.public import PublicStatus
+from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Refusal
+from murmura.swarm.calls.rpc import Rpc
+from murmura.swarm.public_rpcs import BRIEF, STATUS
 
-_CALL_S: Final = 5.0
+STANDING: Final = Rpc(SERVICE, EMPTY, plain(Standing), timeout_s=10.0)
 
 
 class Surveying:
@@ -26,10 +28,11 @@ class Surveying:
         self._machine = participation.machine
         self._caller = caller
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @STANDING.handler
+    async def answer(self, incoming: Incoming, request: None) -> Standing:
         if self._participation.allowlist.refuses(incoming.peer):
             raise Refusal("not-here", "this node answers members only")
-        return Answer(encode(self._own()))
+        return self._own()
 
     async def survey(self) -> Survey:
         """Ask the connected peers, and then the members that any of them names."""
@@ -58,15 +61,11 @@ class Surveying:
 
     async def _ask(self, peer: PeerID, found: dict[PeerID, Standing]) -> None:
         """A peer that reports its status but not its standing has an earlier release."""
-        with suppress(*CALL_FAILURES, SchemaError):
-            answer = await self._participation.caller.call(
-                peer, STATUS_SERVICE, {}, deadline_s=_CALL_S
-            )
-            status = public_status_untrusted(answer.message)
+        with suppress(*CALL_FAILURES):
+            status = await STATUS.ask(self._participation.caller, peer, BRIEF)
             if status.run == self._participation.run.run_id:
                 found[peer] = _standing_of(peer, status)
-                answer = await self._caller.call(peer, SERVICE, {}, deadline_s=2 * _CALL_S)
-                found[peer] = replace(decode(Standing, answer.message), peer=peer)
+                found[peer] = replace(await STANDING.ask(self._caller, peer, None), peer=peer)
 
 
 def _standing_of(peer: PeerID, status: PublicStatus) -> Standing:

@@ -4,24 +4,18 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-import trio
-
 from murmura.node.control.server import Params
 from murmura.node.light.question import report
 from murmura.node.participation.participation import Participation
-from murmura.node.participation.public_status import public_status
+from murmura.node.participation.public_status import detailed_status
 from murmura.protocols.ids import PeerID
 from murmura.protocols.invite import check_address
 from murmura.protocols.run.public import (
-    CONTRIBUTIONS_REQUEST,
-    STATUS_SERVICE,
-    public_status_untrusted,
+    PublicStatus,
 )
-from murmura.protocols.schema import encode
-from murmura.swarm.calls import CALL_FAILURES
+from murmura.swarm.public_rpcs import DETAILED, STATUS
 
 _ASKED_MAX: Final = 64
-_CALL_S: Final = 5.0
 
 
 async def member_rows(participation: Participation, params: Params) -> list[dict[str, Any]]:
@@ -29,30 +23,17 @@ async def member_rows(participation: Participation, params: Params) -> list[dict
     me = participation.peer_id
     remembered = set(map(check_address, participation.membership.targets(me)))
     connected = set(await participation.machine.host.peers())
-    rows = {}
-
-    async def ask(peer: PeerID) -> None:
-        try:
-            answer = await participation.caller.call(
-                peer, STATUS_SERVICE, CONTRIBUTIONS_REQUEST, deadline_s=_CALL_S
-            )
-            row = _row(peer, answer.message)
-        except CALL_FAILURES:
-            if peer in remembered:
-                rows[peer] = {"address": f"/p2p/{peer}", "status": None, "problem": "no response"}
-        else:
-            if row["status"]["run"] == str(participation.membership.run_id):
-                rows[peer] = row
-
-    async with trio.open_nursery() as nursery:
-        for peer in [*sorted(connected), *sorted(remembered - connected)][:_ASKED_MAX]:
-            nursery.start_soon(ask, peer)
-    own = encode(public_status(participation))
-    own["contributions"] = encode(participation.contributions)
-    return [_row(me, own), *(rows[peer] for peer in sorted(rows))]
+    asked = [*sorted(connected), *sorted(remembered - connected)][:_ASKED_MAX]
+    statuses = await STATUS.ask_all(participation.caller, asked, DETAILED)
+    rows = [_row(me, detailed_status(participation))]
+    for peer in sorted(asked):
+        status = statuses.get(peer)
+        if status is None and peer in remembered:
+            rows.append({"address": f"/p2p/{peer}", "status": None, "problem": "no response"})
+        elif status is not None and status.run == participation.membership.run_id:
+            rows.append(_row(peer, status))
+    return rows
 
 
-def _row(peer: PeerID, message: Any) -> dict[str, Any]:
-    """Raises RemoteProtocolError."""
-    status = report(public_status_untrusted(message), skew_s=None)
-    return {"address": f"/p2p/{peer}", "status": status, "problem": None}
+def _row(peer: PeerID, status: PublicStatus) -> dict[str, Any]:
+    return {"address": f"/p2p/{peer}", "status": report(status, skew_s=None), "problem": None}

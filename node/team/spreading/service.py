@@ -20,6 +20,7 @@ from murmura.node.team.store import ADDRESSES_MAX, Entered, Queued, RunSettings,
 from murmura.protocols.amendments.chain import BYTES_MAX, Chain, Signed
 from murmura.protocols.core import ContactsFound, Received, Send
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.formats import plain
 from murmura.protocols.frames import Limits
 from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import PeerID
@@ -27,7 +28,6 @@ from murmura.protocols.invite import check_address, invite_from_text
 from murmura.protocols.ports import PeerUnreachableError
 from murmura.protocols.replies import ErrorReply, Hello
 from murmura.protocols.run import run_from_canonical_bytes_untrusted
-from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.team.announcement import Announcement, content_of, team_key
 from murmura.protocols.team.member import (
@@ -41,15 +41,14 @@ from murmura.protocols.team.member import (
     Question,
     Reply,
 )
-from murmura.protocols.untrusted import decode_untrusted
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Service
-from murmura.swarm.calls.endpoints import SHORT
+from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Service
+from murmura.swarm.calls.rpc import Rpc
 
 log = logging.getLogger(__name__)
 
 _LOOK_S: Final = 2.0
 _DIAL_S: Final = 10.0
-_CALL_S: Final = 60.0
+TEAM: Final = Rpc(SERVICE, plain(Question), plain(Reply), timeout_s=60.0)
 _LIMITS: Final = Limits(header_bytes_max=BYTES_MAX + 4096, body_bytes_max=0, tensors_max=0)
 
 
@@ -98,7 +97,7 @@ class TeamService:
             answer=self._answer,
             accept=self._accept,
             limits=_LIMITS,
-            limits_for=lambda peer: SHORT,
+            limits_for=lambda peer: TEAM.limits,
             guard=self._machine.guard,
             rates=self._machine.rates,
         ).start()
@@ -158,11 +157,7 @@ class TeamService:
             if peer not in await self._host.peers():
                 return
             with suppress(*CALL_FAILURES):  # the core asks again
-                answer = await self._caller.call(
-                    peer, SERVICE, encode(question), deadline_s=_CALL_S
-                )
-                with self._machine.guard.blaming(peer):
-                    reply = decode_untrusted(Reply, answer.message)
+                reply = await TEAM.ask(self._caller, peer, question)
                 self._feed(Received(trio.current_time(), peer, reply))
         finally:
             self._asking.discard(peer)
@@ -183,9 +178,9 @@ class TeamService:
             server=self._machine.peer_id,
         )
 
-    async def _answer(self, incoming: Incoming) -> Answer:
-        question = decode_untrusted(Question, incoming.message)
-        return Answer(encode(self._core.answer(incoming.peer, question)))
+    @TEAM.handler
+    async def _answer(self, incoming: Incoming, question: Question) -> Reply:
+        return self._core.answer(incoming.peer, question)
 
     # --- starting the next run ---
 

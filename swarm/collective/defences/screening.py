@@ -35,15 +35,15 @@ from murmura.protocols.collective.scores import (
 from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.collective.trust import FAULTS_MAX, Trust
 from murmura.protocols.collective.votes import Tally, Vote, VoteWanted
+from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import encode
-from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.averaging.all_reduce import Averaged, Averager
 from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.averaging.inputs import size_of
 from murmura.swarm.averaging.sketch import Sketcher
-from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
-from murmura.swarm.calls.endpoints import SHORT, Endpoint
+from murmura.swarm.calls import CALL_FAILURES, Incoming
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.collective.defences.base import Defence, MeanRejectedError, Submission
 from murmura.swarm.collective.defences.examination import Examination, Track
 from murmura.swarm.collective.defences.lead_sample import LeadSample
@@ -60,6 +60,7 @@ from murmura.swarm.state.chunks import FetchError
 log = logging.getLogger(__name__)
 
 VOTES_SERVICE: Final = "votes"
+VOTES: Final = Rpc(VOTES_SERVICE, plain(VoteWanted), plain(Vote))
 _VOTE_S: Final = 30.0
 _PATIENCE: Final = 4
 """Beyond `_VOTE_S`, a vote may take this many times as long as our own round did."""
@@ -130,7 +131,7 @@ class Screening(Defence):
         self._changed = changed
 
     def wire(self) -> dict[str, Endpoint]:
-        return {VOTES_SERVICE: Endpoint(self.answer, lambda _: SHORT)}
+        return VOTES.serve(self.answer)
 
     def found(self, peers: tuple[PeerID, ...]) -> None:
         self.trust.found(peers)
@@ -305,15 +306,15 @@ class Screening(Defence):
         self.trust.advanced()
         self._update_suspended()
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @VOTES.handler
+    async def answer(self, incoming: Incoming, wanted: VoteWanted) -> Vote:
         """Answer a call of the service `votes`. A peer that was not in the round abstains."""
-        wanted = decode_untrusted(VoteWanted, incoming.message)
         for ballot in reversed(self._ballots.get(wanted.fragment, deque())):
             if ballot.round == wanted:
                 incoming.timeout.deadline = math.inf  # our own round's deadlines bound the wait
                 await ballot.cast.wait()
-                return Answer(encode(ballot.vote))
-        return Answer(encode(Vote()))
+                return ballot.vote
+        return Vote()
 
     def suspects(self) -> list[dict[str, Any]]:
         """Return a status row for each member whose work is not fully used."""
@@ -384,11 +385,8 @@ class Screening(Defence):
         caller = self._resources.caller
         vote = Vote()
         with suppress(*CALL_FAILURES):  # earlier releases do not have the service
-            answer = await caller.call(
-                voter, VOTES_SERVICE, encode(ballot.round), deadline_s=_VOTE_S + _PATIENCE * round_s
-            )
-            with caller.guard.blaming(voter):
-                vote = decode_untrusted(Vote, answer.message)
+            timeout_s = _VOTE_S + _PATIENCE * round_s
+            vote = await VOTES.ask(caller, voter, ballot.round, timeout_s=timeout_s)
         tally.count(voter, vote)
         self.trust.heard(voter, vote)
         self._update_suspended()

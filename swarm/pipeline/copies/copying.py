@@ -29,14 +29,12 @@ from murmura.protocols.pipeline.copies.messages import (
     COPIES_SERVICE,
     CertificateWanted,
     Copy,
+    CopyMessage,
     Inventory,
-    decode_copy_message_untrusted,
-    encode_copy_message,
 )
 from murmura.protocols.pipeline.holders import Holders
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming, Refusal
-from murmura.swarm.calls.endpoints import SHORT, Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.mode import RunContext
 from murmura.swarm.models.footprint import optimizer_vectors
@@ -46,6 +44,7 @@ from murmura.swarm.pipeline.copies.store import CopyStore, StoredCopy
 from murmura.swarm.pipeline.copies.transfer import Downloads, Uploads
 from murmura.swarm.pipeline.recovery.rollback import Member, Rollback
 from murmura.swarm.pipeline.stage.state import StageState
+from murmura.swarm.pipeline.transfer.rpcs import COPIES
 from murmura.swarm.resources import Resources
 
 log = logging.getLogger(__name__)
@@ -88,7 +87,7 @@ class Copying:
         self.departing = False
         """See `Situation`."""
         self.uploads = uploads
-        self.endpoint = Endpoint(self._answer, lambda sender: SHORT)
+        self.endpoint = COPIES.endpoint(self._answer)
         self._context = context
         self._resources = resources
         self._peer = peer
@@ -227,8 +226,7 @@ class Copying:
         for effect in self.core.handle(event):
             match effect:
                 case Send(peer, inventory):
-                    message = encode_copy_message(inventory)
-                    self._resources.caller.cast_nowait(peer, COPIES_SERVICE, message)
+                    COPIES.tell(self._resources.caller, peer, inventory)
                 case Capture():
                     self._copied = trio.Event()
                     self._nursery.start_soon(self._capture, effect, self._copied)
@@ -288,14 +286,14 @@ class Copying:
             log.error("%s", problem)
         self.problem = problem
 
-    async def _answer(self, incoming: Incoming) -> Answer:
-        message = decode_copy_message_untrusted(incoming.message)
+    @COPIES.handler
+    async def _answer(self, incoming: Incoming, message: CopyMessage) -> Answer | None:
         reader = incoming.peer
         if isinstance(message, Inventory):
             if reader in self._peer.ledger.view:
                 self.observe()
                 self._feed(Received(trio.current_time(), reader, message))
-            return Answer()
+            return None
         stored = self.held.get(message.copy)
         if self.core is None or stored is None or reader not in self._peer.ledger.view:
             raise Refusal("not-here", "this node has no such copy for that peer")

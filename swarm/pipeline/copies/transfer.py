@@ -13,25 +13,20 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.copies.messages import (
-    COPIES_SERVICE,
     Certificate,
     CertificateWanted,
     Copy,
-    CopyMessage,
     PieceWanted,
-    encode_copy_message,
 )
 from murmura.protocols.pipeline.copies.pacing import PIECE_BYTES_MIN, Pacer
-from murmura.protocols.schema import encode
-from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import Answer, Refusal
 from murmura.swarm.calls.messages import WireTensor
 from murmura.swarm.mode import RunContext
 from murmura.swarm.pipeline.copies.store import CopyStore, StoredCopy
 from murmura.swarm.pipeline.stage.parts import parameter_specs
+from murmura.swarm.pipeline.transfer.rpcs import CERTIFICATE, COPIES
 from murmura.swarm.resources import Resources
 
-_CALL_S: Final = 60.0
 _TURN_S: Final = 2.0
 _STATE_FACTOR: Final = 4
 _SPARE_BYTES: Final = 64 << 20
@@ -56,7 +51,7 @@ class Uploads:
 
     def certificate(self, reader: PeerID, stored: StoredCopy) -> Answer:
         self.pacer.interrupted(reader)
-        return Answer(encode(stored.certificate))
+        return CERTIFICATE.answer(stored.certificate)
 
     async def piece(
         self, reader: PeerID, stored: StoredCopy, wanted: PieceWanted, *, paced: bool
@@ -105,10 +100,9 @@ class Downloads:
 
     async def _certificate(self, peer: PeerID, copy: Copy) -> Certificate:
         context = self._context
-        answer = await self._call(peer, CertificateWanted(copy))
+        certificate = await CERTIFICATE.ask(self._resources.caller, peer, CertificateWanted(copy))
         size = sum(spec.byte_count for spec in self._parameters[copy.stage].values())
         with context.guard.blaming(peer):
-            certificate = decode_untrusted(Certificate, answer.message)
             if certificate.copy != copy:
                 raise RemoteProtocolError("sent the certificate of another copy")
             if problem := certificate.problem(context.run.origin.digest, context.verify):
@@ -121,14 +115,10 @@ class Downloads:
         async with await trio.open_file(path, "ab") as file:
             offset = await file.tell()
             while (remaining := copy.byte_count - offset) > 0:
-                pieces = (await self._call(peer, PieceWanted(copy, offset))).tensors
+                wanted = PieceWanted(copy, offset)
+                pieces = (await COPIES.exchange(self._resources.caller, peer, wanted)).tensors
                 size = pieces[0].data.nbytes if pieces else 0
                 with self._context.guard.blaming(peer):
                     if not min(remaining, PIECE_BYTES_MIN) <= size <= remaining:
                         raise RemoteProtocolError(f"sent a piece of {size} bytes")
                 offset += await file.write(pieces[0].data)
-
-    async def _call(self, peer: PeerID, message: CopyMessage) -> Answer:
-        return await self._resources.caller.call(
-            peer, COPIES_SERVICE, encode_copy_message(message), deadline_s=_CALL_S
-        )

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
-
-import trio
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import LAST_RECORDS_MAX
-from murmura.protocols.pipeline.messages import LEDGER_SERVICE, Records, encode_message
+from murmura.protocols.pipeline.messages import Records
 from murmura.protocols.pipeline.view import Member, Record
-from murmura.swarm.calls import CALL_FAILURES, Caller
+from murmura.swarm.calls import Caller
+from murmura.swarm.pipeline.transfer.rpcs import LEDGER
 
 _SEND_S: Final = 5.0
 """A member that misses the record that released this node waits until its own drain ends.
@@ -40,15 +38,8 @@ class LastRecord:
         """Send the last record to the former fellow members, and wait briefly for their replies."""
         if self._last is None:
             return
-        news = encode_message(Records((self._last,), self._last.index))
+        news = Records((self._last,), self._last.index)
         former_members = sorted(self._former_members)
         if len(former_members) > LAST_RECORDS_MAX:
             former_members = self._rng.sample(former_members, LAST_RECORDS_MAX)
-        with trio.move_on_after(_SEND_S):
-            async with trio.open_nursery() as nursery:
-                for peer in former_members:
-                    nursery.start_soon(self._tell, peer, news)
-
-    async def _tell(self, peer: PeerID, news: object) -> None:
-        with suppress(*CALL_FAILURES):
-            await self._caller.call(peer, LEDGER_SERVICE, news, deadline_s=_SEND_S)
+        await LEDGER.ask_all(self._caller, former_members, news, timeout_s=_SEND_S)

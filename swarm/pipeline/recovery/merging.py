@@ -12,14 +12,15 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import LedgerSettings
 from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.merge import Ask, Call, GiveWay, Merge, MergeEffect
-from murmura.protocols.pipeline.restart_messages import Back, Running, encode_restart
+from murmura.protocols.pipeline.restart_messages import Back, Running
 from murmura.protocols.pipeline.term import history_of, shown
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.calls import Caller
+from murmura.swarm.pipeline.transfer.rpcs import RESTART
 
 log = logging.getLogger(__name__)
 
-RESTART_SERVICE: Final = "restart"
+
 _MET_MAX: Final = 64
 _LOOK_S: Final = 0.5
 
@@ -111,10 +112,10 @@ class Merging:
                     self._tell(peer, record)
                 case Ask(peer):
                     back = Back(self._ledger().incarnation, record, (), may_vote=False)
-                    self._caller.cast_nowait(peer, RESTART_SERVICE, encode_restart(back))
+                    RESTART.tell(self._caller, peer, back)
                 case GiveWay(theirs):
                     self.ended = HistoryEndsError(record, theirs)
                     self._changed.set()
 
     def _tell(self, peer: PeerID, record: Record) -> None:
-        self._caller.cast_nowait(peer, RESTART_SERVICE, encode_restart(Running(record)))
+        RESTART.tell(self._caller, peer, Running(record))

@@ -11,7 +11,6 @@ import trio
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.messages import LEDGER_SERVICE
 from murmura.swarm.calls import (
     Caller,
     CallError,
@@ -19,6 +18,7 @@ from murmura.swarm.calls import (
     PeerUnreachableError,
     StreamClosedError,
 )
+from murmura.swarm.pipeline.transfer.rpcs import LEDGER
 
 log = logging.getLogger(__name__)
 
@@ -56,7 +56,7 @@ class Prober:
         await trio.sleep(_PROBE_AFTER_S)
         try:
             with suppress(CallError, StreamClosedError, RemoteProtocolError):  # also a reply
-                await self._caller.call(peer, LEDGER_SERVICE, None, deadline_s=_PROBE_S)
+                await LEDGER.ask(self._caller, peer, None, timeout_s=_PROBE_S)
         except (PeerUnreachableError, CallTimeoutError) as error:
             is_slow = may_be_slow and isinstance(error, CallTimeoutError)
             if not self._heard[peer] and not is_slow:

@@ -37,7 +37,6 @@ from murmura.protocols.pipeline.restart_messages import (
     OFFERS_MAX,
     Offer,
     RestartMessage,
-    encode_restart,
 )
 from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Member, Record
@@ -45,7 +44,6 @@ from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.calls import Caller
 from murmura.swarm.driver import Driver
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, read_journal
-from murmura.swarm.pipeline.recovery.merging import RESTART_SERVICE
 from murmura.swarm.pipeline.recovery.vote_file import (
     VOTE,
     Kept,
@@ -53,6 +51,7 @@ from murmura.swarm.pipeline.recovery.vote_file import (
     sync_file,
     write_vote,
 )
+from murmura.swarm.pipeline.transfer.rpcs import RESTART
 from murmura.swarm.state.checkpoint import Checkpoint
 from murmura.swarm.state.sealed import FileRefusedError
 
@@ -287,7 +286,7 @@ class Restarting:
     def _do(self, effect: Effect) -> None:
         match effect:
             case Tell(peer, message):
-                self._caller.cast_nowait(peer, RESTART_SERVICE, encode_restart(message))
+                RESTART.tell(self._caller, peer, message)
             case WriteVote():
                 self._send.send_nowait(effect)
             case NoteTerm(record):

@@ -16,11 +16,10 @@ from murmura.protocols.pipeline.restart_messages import (
     GoBack,
     RestartCast,
     Running,
-    encode_restart,
 )
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.calls import Caller
-from murmura.swarm.pipeline.recovery.merging import RESTART_SERVICE
+from murmura.swarm.pipeline.transfer.rpcs import RESTART
 
 log = logging.getLogger(__name__)
 
@@ -63,10 +62,9 @@ class Rollback:
 
     async def order(self, record: Record) -> None:
         """As the leader, make all members roll back."""
-        told = encode_restart(GoBack(record.index))
         for member in record.members:
             if member != self._member.ledger.member:
-                self._caller.cast_nowait(member.peer, RESTART_SERVICE, told)
+                RESTART.tell(self._caller, member.peer, GoBack(record.index))
         await trio.sleep(_TOLD_S)
         self.due.set()
 
@@ -91,4 +89,4 @@ class Rollback:
             if not self._member.draining:
                 self.due.set()
         elif not self._member.ledger.lacks_majority:
-            self._caller.cast_nowait(peer, RESTART_SERVICE, encode_restart(Running(record)))
+            RESTART.tell(self._caller, peer, Running(record))

@@ -24,13 +24,12 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.formats import NIL, plain
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.calls import ChunkCall, PartCall
 from murmura.protocols.pipeline.events import StartReduce
 from murmura.protocols.pipeline.progress import RATE_MIN
-from murmura.protocols.schema import encode
-from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.averaging.butterfly import part_slices, reduce_part, squared_norm
 from murmura.swarm.calls import (
     CALL_FAILURES,
@@ -42,6 +41,7 @@ from murmura.swarm.calls import (
     Refusal,
     StreamClosedError,
 )
+from murmura.swarm.calls.rpc import Response, Rpc
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.stage.gradient import ReducedGradient
 from murmura.swarm.tensors.wire import bytes_of, spec_of, tensor_untrusted, to_wire
@@ -63,6 +63,11 @@ _BLOCK: Final = 1 << 20
 """Elements that are hashed at a time."""
 _NOT_BEGUN_S: Final = 0.1
 """The delay before retrying a member that has not started the all-reduce."""
+
+
+REDUCE: Final = Rpc(REDUCE_SERVICE, plain(PartCall), NIL, rate_min=RATE_MIN)
+REDUCE_CHUNK: Final = Rpc(CHUNK_SERVICE, plain(ChunkCall), NIL, rate_min=RATE_MIN)
+CallT = TypeVar("CallT", bound=PartCall)
 
 
 class ReductionFailedError(Exception):
@@ -235,22 +240,22 @@ class Reduction:
                     count=count,
                 )
                 try:
-                    return await self._receive(peer, CHUNK_SERVICE, call, spec_of(like[chunk]))
+                    return await self._receive(peer, REDUCE_CHUNK, call, spec_of(like[chunk]))
                 except (PeerUnreachableError, StreamClosedError):
                     # An earlier release fails at the first chunk.
                     if chunk.start or like.nbytes > WHOLE_PART_BYTES_MAX:
                         raise
             whole = PartCall(index=asked.index, ballot=asked.ballot, part=part, summed=summed)
-            received = await self._receive(peer, REDUCE_SERVICE, whole, spec_of(like))
+            received = await self._receive(peer, REDUCE, whole, spec_of(like))
         except CALL_FAILURES as error:
             raise ReductionFailedError(peer, str(error)) from error
         exchange.whole[peer, summed] = received
         return received[chunk]
 
     async def _receive(
-        self, peer: PeerID, service: str, call: PartCall, spec: TensorSpec
+        self, peer: PeerID, rpc: Rpc[CallT, None], call: CallT, spec: TensorSpec
     ) -> Tensor:
-        answer = await self._ask(peer, service, call)
+        answer = await self._ask(peer, rpc, call)
         with self._caller.guard.blaming(peer):
             if len(answer.tensors) != 1:
                 raise RemoteProtocolError("a part is one tensor", peer)
@@ -258,15 +263,13 @@ class Reduction:
             self.progress_bytes += spec.byte_count
             return await self._codec.run_own(tensor_untrusted, answer.tensors[0], spec, "the part")
 
-    async def _ask(self, peer: PeerID, service: str, call: PartCall) -> Answer:
+    async def _ask(self, peer: PeerID, rpc: Rpc[CallT, None], call: CallT) -> Response[None]:
         """Call a peer, retrying while it has not started the all-reduce."""
         deadline_s = trio.current_time() + self._wait_s
         while True:
             left_s = max(0.0, deadline_s - trio.current_time())
             try:
-                return await self._caller.call(
-                    peer, service, encode(call), deadline_s=left_s, rate_min=RATE_MIN
-                )
+                return await rpc.exchange(self._caller, peer, call, timeout_s=left_s)
             except CallError as error:
                 if error.code != "busy" or left_s <= _NOT_BEGUN_S:
                     raise
@@ -274,13 +277,15 @@ class Reduction:
 
     # --- serving ---
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @REDUCE.handler
+    async def answer(self, incoming: Incoming, call: PartCall) -> Answer:
         """Answer one call of the `reduce` service, once its data is there."""
-        return await self._answer(incoming, decode_untrusted(PartCall, incoming.message))
+        return await self._answer(incoming, call)
 
-    async def answer_chunk(self, incoming: Incoming) -> Answer:
+    @REDUCE_CHUNK.handler
+    async def answer_chunk(self, incoming: Incoming, call: ChunkCall) -> Answer:
         """Answer one call of the `reduce-chunk` service, once its data is there."""
-        return await self._answer(incoming, decode_untrusted(ChunkCall, incoming.message))
+        return await self._answer(incoming, call)
 
     async def _answer(self, incoming: Incoming, call: PartCall) -> Answer:
         if not self._is_member(incoming.peer):

@@ -29,7 +29,6 @@ from murmura.protocols.pipeline.calls import (
     StageCall,
     WorkCall,
     WorkReply,
-    stage_call_untrusted,
 )
 from murmura.protocols.pipeline.grants import Verifier
 from murmura.protocols.pipeline.member import Ledger
@@ -38,7 +37,6 @@ from murmura.protocols.pipeline.tally import Attempt, Work
 from murmura.protocols.pipeline.tally import Refusal as TallyRefusal
 from murmura.protocols.pipeline.view import ids_of
 from murmura.protocols.run import RunSpec
-from murmura.protocols.schema import encode_for_peers
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
 from murmura.swarm.data.sequences import Sampler
 from murmura.swarm.hosting.compute import ComputeThread
@@ -50,6 +48,7 @@ from murmura.swarm.pipeline.stage.throughput import PassTimes
 from murmura.swarm.pipeline.transfer.boundary import Boundary, Outgoing
 from murmura.swarm.pipeline.transfer.direct import DirectTransfer, Gathered, Needed
 from murmura.swarm.pipeline.transfer.progress import WorkInProgress
+from murmura.swarm.pipeline.transfer.rpcs import STAGE, WORK
 from murmura.swarm.pipeline.transfer.shapes import (
     as_sent,
     has_length,
@@ -154,9 +153,9 @@ class StageHost(TallyHost):
         await self._server.exclusive(self.stage.reset_gradient)
         self._discarding -= 1
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @STAGE.handler
+    async def answer(self, incoming: Incoming, call: StageCall) -> Answer:
         """Answer one call of the `stage` service. Raises Refusal and RemoteProtocolError."""
-        call = stage_call_untrusted(incoming.message)
         try:
             reply = await self._answer(incoming.peer, call, incoming.tensors)
         except Refusal:
@@ -284,7 +283,7 @@ class StageHost(TallyHost):
     ) -> Answer:
         """Reply with the result, or cache it for the adjacent stage."""
         if tensor is None:
-            return Answer(encode_for_peers(reply))
+            return WORK.answer(reply)
         try:
             encoded = await self._boundary.pack(tensor)
         except ClosedError as error:
@@ -293,9 +292,9 @@ class StageHost(TallyHost):
         if handed is None or not (
             handed.leaves and transfer.keep(peer, handed.work, made, encoded)
         ):
-            return Answer(encode_for_peers(reply), encoded)
+            return WORK.answer(reply, encoded)
         pushing = transfer.push(peer, handed, made, encoded)
-        return Answer(encode_for_peers(replace(reply, pushing=pushing)))
+        return WORK.answer(replace(reply, pushing=pushing))
 
     async def _wait_for_step(self, step: int) -> None:
         """Wait briefly if `step` is the next to open. Later steps would take too long."""

@@ -15,11 +15,11 @@ import trio
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.state_calls import StateCall
-from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import Answer, Incoming, Refusal
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import part_name
+from murmura.swarm.state.rpcs import STATE
 from murmura.swarm.state.snapshot import Packed, Snapshot
 from murmura.swarm.state.transfer import Snapshots, run_sized
 
@@ -86,9 +86,9 @@ class PinnedParameters:
             raise Refusal("busy", f"the parameters of step {step} are not copied yet", 0.1)
         return pin.packed
 
-    async def answer(self, incoming: Incoming) -> Answer:
+    @STATE.handler
+    async def answer(self, incoming: Incoming, call: StateCall) -> Answer:
         """Answer a call of the `state` service."""
-        call = decode_untrusted(StateCall, incoming.message)
         if call.version is not None and call.chunk is None:
             self.request(incoming.peer, call.part, call.version)
         return await self._snapshots.answer(incoming)

@@ -16,8 +16,8 @@ from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.tally import Attempt, Tally
 from murmura.protocols.pipeline.tally import Refusal as TallyRefusal
 from murmura.protocols.pipeline.view import MICROBATCHES_MAX, pack_ids, unpack_ids
-from murmura.protocols.schema import encode
 from murmura.swarm.calls import Answer, Refusal
+from murmura.swarm.pipeline.transfer.rpcs import CLAIM, SETTLE
 
 
 class TallyHost:
@@ -42,13 +42,13 @@ class TallyHost:
         if isinstance(call, SettleCall):
             self._require_grant(peer, call.grant, call.step, bit_of(call.microbatch))
             settled = tally.settle(call.microbatch, Attempt(call.grant.generation, call.attempt))
-            return Answer(encode(SettleReply(settled=settled.value, index=self._index())))
+            return SETTLE.answer(SettleReply(settled=settled.value, index=self._index()))
         self._require_grant(peer, call.grant, call.step, unpack_ids(call.ids))
         counted, pending = tally.claim(unpack_ids(call.ids), call.grant.generation)
         reply = ClaimReply(
             counted=pack_ids(counted), pending=pack_ids(pending), index=self._index()
         )
-        return Answer(encode(reply))
+        return CLAIM.answer(reply)
 
     def _index(self) -> int:
         record = self._ledger().record

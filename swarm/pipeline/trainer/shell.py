@@ -22,12 +22,10 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.calls import (
-    STAGE_SERVICE,
     ClaimCall,
-    ClaimReply,
     DirectCall,
     SettleCall,
-    SettleReply,
+    StageCall,
     WorkCall,
     WorkReply,
 )
@@ -50,8 +48,6 @@ from murmura.protocols.pipeline.trainer_events import (
 from murmura.protocols.pipeline.view import pack_ids, unpack_ids
 from murmura.protocols.replies import ErrorCode, Hello
 from murmura.protocols.run import RunSpec
-from murmura.protocols.schema import encode_for_peers
-from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import (
     Answer,
     Caller,
@@ -64,12 +60,14 @@ from murmura.swarm.calls import (
     WireTensor,
 )
 from murmura.swarm.calls.deadline import ProgressDeadline
+from murmura.swarm.calls.rpc import ReplyT, Response, Rpc
 from murmura.swarm.data.sequences import Sampler, TokenBatch
 from murmura.swarm.pipeline.checks.spot_check import Answered, SpotChecker
 from murmura.swarm.pipeline.trainer.prefetch import Prefetch
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor
 from murmura.swarm.pipeline.transfer.progress import while_progressing
 from murmura.swarm.pipeline.transfer.push_support import PushSupport
+from murmura.swarm.pipeline.transfer.rpcs import CLAIM, SETTLE, WORK
 from murmura.swarm.pipeline.transfer.shapes import as_sent, input_spec, output_spec
 
 log = logging.getLogger(__name__)
@@ -229,20 +227,20 @@ class TrainerShell:
 
     async def _call(
         self,
+        rpc: Rpc[StageCall, ReplyT],
         peer: PeerID,
-        message: object,
+        call: StageCall,
         tensors: tuple[WireTensor, ...],
-        deadline_s: float,
+        timeout_s: float,
         progress: ProgressDeadline | None = None,
-    ) -> Answer:
-        plain = encode_for_peers(message)
+    ) -> Response[ReplyT]:
         if peer != self._me:
-            return await self._caller.call(
-                peer, STAGE_SERVICE, plain, tensors, deadline_s=deadline_s, progress=progress
+            return await rpc.exchange(
+                self._caller, peer, call, tensors, timeout_s=timeout_s, progress=progress
             )
-        return await self._answer_locally(
-            Incoming(peer, Hello(run=self.run.phase_id, role="trainer"), plain, tensors)
-        )
+        hello = Hello(run=self.run.phase_id, role="trainer")
+        incoming = Incoming(peer, hello, rpc.request.encode(call), tensors)
+        return rpc.response_untrusted(await self._answer_locally(incoming))
 
     # --- work ---
 
@@ -254,16 +252,16 @@ class TrainerShell:
         deadline_s: float,
         *,
         patient: bool = True,
-    ) -> Answer:
+    ) -> Response[WorkReply]:
         """Call a stage. Wait while its tensors travel and, if `patient`, while it computes."""
         if peer == self._me:
-            return await self._call(peer, message, tensors, deadline_s)
+            return await self._call(WORK, peer, message, tensors, deadline_s)
         work = message.work if isinstance(message, DirectCall) else message
         # Buffers take an upload at once, so its progress cannot be seen until the stage has all of it.
         upload_s = sum(tensor.data.nbytes for tensor in tensors) / RATE_MIN
         upload_s = min(upload_s, self.run.deadlines.ceiling_s)
         stall_s = deadline_s + max(upload_s, _TRANSFERS * self._transfer_s(deadline_s))
-        call = partial(self._call, peer, message, tensors, stall_s + work_s_max(self.run))
+        call = partial(self._call, WORK, peer, message, tensors, stall_s + work_s_max(self.run))
         query = ProgressQuery(step=work.step, microbatch=work.microbatch)
         async with self._streams.setdefault(peer, trio.CapacityLimiter(_STREAMS_MAX)):
             return await while_progressing(
@@ -302,8 +300,8 @@ class TrainerShell:
         answer = await self._work(
             ask.peer, message, tuple(sent), ask.deadline_s, patient=ask.patient
         )
+        reply = answer.message
         with self._caller.guard.blaming(ask.peer):
-            reply = decode_untrusted(WorkReply, answer.message)
             left = leaves and not answer.tensors
             self._check_untrusted(call, reply, answer.tensors, left=left)
         if ask.call in self._scopes:
@@ -328,8 +326,8 @@ class TrainerShell:
     ) -> tuple[WorkReply, EncodedTensor]:
         """Make a call that belongs to no lease. Raises Refusal and CALL_FAILURES."""
         answer = await self._work(peer, call, sent, self.run.deadlines.ceiling_s)
+        reply = answer.message
         with self._caller.guard.blaming(peer):
-            reply = decode_untrusted(WorkReply, answer.message)
             self._check_untrusted(call, reply, answer.tensors, left=False)
         return reply, tuple(answer.tensors)
 
@@ -432,16 +430,12 @@ class TrainerShell:
             attempt=ask.attempt.number,
             grant=ask.grant,
         )
-        answer = await self._call(ask.peer, call, (), _QUESTION_S)
-        with self._caller.guard.blaming(ask.peer):
-            reply = decode_untrusted(SettleReply, answer.message)
+        reply = (await self._call(SETTLE, ask.peer, call, (), _QUESTION_S)).message
         return SettleAnswered(trio.current_time(), ask.call, Settled(reply.settled), reply.index)
 
     async def _ask_claim(self, ask: AskClaim) -> ClaimAnswered:
         call = ClaimCall(step=ask.step, ids=pack_ids(ask.ids), grant=ask.grant)
-        answer = await self._call(ask.peer, call, (), _QUESTION_S)
-        with self._caller.guard.blaming(ask.peer):
-            reply = decode_untrusted(ClaimReply, answer.message)
+        reply = (await self._call(CLAIM, ask.peer, call, (), _QUESTION_S)).message
         return ClaimAnswered(
             trio.current_time(),
             ask.call,

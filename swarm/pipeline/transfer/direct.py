@@ -22,8 +22,6 @@ import trio
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.calls import (
-    PUSH_SERVICE,
-    STAGE_SERVICE,
     DirectCall,
     FetchCall,
     Made,
@@ -35,7 +33,6 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.tally import Attempt
 from murmura.protocols.replies import ErrorCode
 from murmura.protocols.run import RunSpec
-from murmura.protocols.schema import encode_for_peers
 from murmura.swarm.calls import (
     CALL_FAILURES,
     Answer,
@@ -46,6 +43,7 @@ from murmura.swarm.calls import (
     WireTensor,
 )
 from murmura.swarm.pipeline.transfer.lanes import Lanes
+from murmura.swarm.pipeline.transfer.rpcs import FETCH, PUSH
 
 log = logging.getLogger(__name__)
 
@@ -203,11 +201,8 @@ class DirectTransfer:
     async def _deliver(self, target: PeerID, call: PushCall, encoded: EncodedTensor) -> bool:
         if self._caller.is_busy(target):
             return False  # the calls that hold the streams may be waiting for this tensor
-        message = encode_for_peers(call)
         try:
-            await self._caller.call(
-                target, PUSH_SERVICE, message, encoded, deadline_s=self._push_s, rate_min=RATE_MIN
-            )
+            await PUSH.exchange(self._caller, target, call, encoded, timeout_s=self._push_s)
         except CALL_FAILURES as error:
             log.debug("tensor not pushed: peer=%s reason=%s", target, error)
             is_full = isinstance(error, CallError) and error.code == "busy"
@@ -313,15 +308,13 @@ class DirectTransfer:
     async def _request(self, source: PeerID, wanted: FetchCall, patience_s: float) -> EncodedTensor:
         """Return a member's tensor, or nothing if it was pushed or is unavailable."""
         if wanted.unless_pushed:  # the sender times the push, and the one before it
-            service = PUSH_SERVICE
+            rpc = PUSH
             stall_s = patience_s + 2 * self._slowest_s
         else:  # the first byte may wait behind other tensors
-            service = STAGE_SERVICE
+            rpc = FETCH
             stall_s = patience_s + min(self._push_s, self._slowest_s)
         try:
-            answer = await self._caller.call(
-                source, service, encode_for_peers(wanted), deadline_s=stall_s, rate_min=RATE_MIN
-            )
+            answer = await rpc.exchange(self._caller, source, wanted, timeout_s=stall_s)
         except CALL_FAILURES as error:
             log.info("tensor not fetched: made=%s peer=%s reason=%s", wanted.made, source, error)
             if isinstance(error, CallTimeoutError):

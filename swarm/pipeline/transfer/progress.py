@@ -15,17 +15,15 @@ from murmura.protocols.pipeline.calls import STAGE_SERVICE, WorkCall
 from murmura.protocols.pipeline.events import Progressed
 from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.progress import (
-    PROGRESS_SERVICE,
     RATE_MIN,
-    RECEIVING,
     ProgressQuery,
     ProgressReport,
-    progress_call_untrusted,
 )
 from murmura.protocols.pipeline.view import mask_of, pack_ids
-from murmura.protocols.schema import encode
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, CallTimeoutError, Incoming, Refusal
+from murmura.swarm.calls import CALL_FAILURES, Caller, CallTimeoutError, Incoming, Refusal
 from murmura.swarm.calls.deadline import ProgressDeadline
+from murmura.swarm.calls.rpc import ReplyT
+from murmura.swarm.pipeline.transfer.rpcs import PROGRESS
 
 _CHANCES: Final = 4
 """Reports or queries within one deadline."""
@@ -127,15 +125,14 @@ class ProgressService:
             self._advanced_s = now_s
         self._feed(Progressed(now_s, peer, report))
 
-    async def answer(self, incoming: Incoming) -> Answer:
-        call = progress_call_untrusted(incoming.message)
+    @PROGRESS.handler
+    async def answer(self, incoming: Incoming, call: ProgressReport | ProgressQuery) -> bool:
         if isinstance(call, ProgressReport):
             self._take(incoming.peer, call)
-        elif self._is_stalled() or not self.work.has(incoming.peer, call):
+            return False
+        if self._is_stalled() or not self.work.has(incoming.peer, call):
             raise Refusal("not-here", "that call is not making progress here")
-        elif self.work.is_receiving(incoming.peer, call):
-            return Answer(RECEIVING)
-        return Answer()
+        return self.work.is_receiving(incoming.peer, call)
 
     async def run(self) -> None:
         """Report until cancelled. A run with short steps sends nothing."""
@@ -157,23 +154,23 @@ class ProgressService:
             )
             if leader == ledger.me:
                 self._take(leader, report)
-                async with trio.open_nursery() as nursery:  # so that idle stages stay healthy
-                    for member in ledger.view.members if self.is_advancing else ():
-                        if member.peer != leader:
-                            nursery.start_soon(_ask, self._caller, member.peer, report, period_s)
+                if self.is_advancing:  # so that idle stages stay healthy
+                    others = [m.peer for m in ledger.view.members if m.peer != leader]
+                    await PROGRESS.ask_all(self._caller, others, report, timeout_s=period_s)
             elif report.working or report.reduced_bytes:
-                await _ask(self._caller, leader, report, 2 * period_s)
+                with suppress(*CALL_FAILURES):
+                    await PROGRESS.ask(self._caller, leader, report, timeout_s=2 * period_s)
 
 
 async def while_progressing(
-    call: Callable[[ProgressDeadline], Awaitable[Answer]],
+    call: Callable[[ProgressDeadline], Awaitable[ReplyT]],
     caller: Caller,
     peer: PeerID,
     query: ProgressQuery,
     *,
     stall_s: float,
     patient: bool = True,
-) -> Answer:
+) -> ReplyT:
     """Await a call until the peer has shown no progress for `stall_s`. Raises CALL_FAILURES.
 
     Args:
@@ -181,14 +178,15 @@ async def while_progressing(
       patient: Computing counts as progress. Transfers always do, since another replica would repeat them.
     """
     deadline = ProgressDeadline(stall_s, RATE_MIN)
-    result: Answer | Exception = CallTimeoutError(peer, STAGE_SERVICE, stall_s)
+    result: ReplyT | Exception = CallTimeoutError(peer, STAGE_SERVICE, stall_s)
 
     async def watch() -> None:
         while True:
             await trio.sleep(stall_s / _CHANCES)
-            answer = await _ask(caller, peer, query, stall_s)
-            if answer is not None and (patient or answer.message == RECEIVING):
-                deadline.renew()
+            with suppress(*CALL_FAILURES):
+                is_receiving = await PROGRESS.ask(caller, peer, query, timeout_s=stall_s)
+                if patient or is_receiving:
+                    deadline.renew()
 
     with deadline.scope:
         async with trio.open_nursery() as nursery:
@@ -201,11 +199,3 @@ async def while_progressing(
     if isinstance(result, Exception):
         raise result
     return result
-
-
-async def _ask(
-    caller: Caller, peer: PeerID, message: ProgressQuery | ProgressReport, deadline_s: float
-) -> Answer | None:
-    with suppress(*CALL_FAILURES):
-        return await caller.call(peer, PROGRESS_SERVICE, encode(message), deadline_s=deadline_s)
-    return None

@@ -13,11 +13,11 @@ from typing import Final
 import trio
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.calls import PUSH_SERVICE
 from murmura.swarm.calls import CALL_FAILURES, Caller
+from murmura.swarm.pipeline.transfer.rpcs import PUSH_PROBE
 
-_PROBE_S: Final = 30.0
-"""The timeout of a probe, and the shortest time between two probes of one member."""
+_AGAIN_S: Final = 30.0
+"""The shortest time between two probes of one member."""
 
 
 class PushSupport:
@@ -36,7 +36,7 @@ class PushSupport:
         """Query a member in the background, unless it is known to accept pushes or was queried recently."""
         now_s = trio.current_time()
         if peer not in self and self._next_probe_s.get(peer, -math.inf) <= now_s:
-            self._next_probe_s[peer] = now_s + _PROBE_S
+            self._next_probe_s[peer] = now_s + _AGAIN_S
             nursery.start_soon(self._probe, peer)
 
     def forget(self, peer: PeerID) -> None:
@@ -45,5 +45,5 @@ class PushSupport:
 
     async def _probe(self, peer: PeerID) -> None:
         with suppress(*CALL_FAILURES):
-            await self._caller.call(peer, PUSH_SERVICE, None, deadline_s=_PROBE_S)
+            await PUSH_PROBE.ask(self._caller, peer, None)
             self._accepting.add(peer)

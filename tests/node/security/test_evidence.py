@@ -62,6 +62,25 @@ def test_what_one_finds_all_hear_and_newcomers_are_told(tmp_path: Path) -> None:
     play(tmp_path, script)
 
 
+def test_a_newcomer_is_told_of_many_liars(tmp_path):
+    async def script(world):
+        one = await world.node(run=world.run_file())
+        service = listen(world, one)
+        liars = [SeededSigner(seed) for seed in range(100, 130)]
+        proofs = [contradiction(one, liar) for liar in liars]
+        assert sum(map(len, proofs)) > evidence.EVIDENCE.limits.header_bytes_max
+        for proof in proofs:
+            service.found(proof)
+        await trio.sleep(0.1)  # published before the newcomer listens
+        late = await world.node(join=invite_of(one))
+        await late.joining.run_known.wait()
+        listen(world, late)
+        for liar in liars:
+            await until_banned(late, liar.peer_id)
+
+    play(tmp_path, script)
+
+
 def test_what_proves_nothing_bans_nobody_and_is_blamed_on_its_sender(tmp_path: Path) -> None:
     async def script(world: World) -> None:
         one = await world.node(run=world.run_file())

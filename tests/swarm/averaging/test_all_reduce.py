@@ -32,7 +32,8 @@ from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.swarm.averaging.all_reduce import Averaged, NotFiniteError, RoundAbortedError
 from murmura.swarm.averaging.codecs import Codec
-from murmura.swarm.averaging.exchange import AVERAGING_SERVICE, layout_of
+from murmura.swarm.averaging.exchange import layout_of
+from murmura.swarm.averaging.rpcs import AVERAGING_SERVICE
 from murmura.swarm.calls import Answer, CallError, Incoming, Refusal, WireTensor
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.tensors.wire import from_wire, to_wire

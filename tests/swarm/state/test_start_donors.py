@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import threading
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, TypeAlias
 
@@ -41,7 +41,7 @@ LIMIT_S = 0.4
 
 @pytest.fixture(autouse=True)
 def impatience(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(initial, "_CALL_S", LIMIT_S)
+    monkeypatch.setattr(initial, "START", replace(initial.START, timeout_s=LIMIT_S))
     monkeypatch.setattr(initial, "_AGAIN_S", 0.05)
     monkeypatch.setattr(chunks, "_MANIFEST_S", LIMIT_S)
     monkeypatch.setattr(chunks, "_CHUNK_S", LIMIT_S)

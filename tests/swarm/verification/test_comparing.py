@@ -14,7 +14,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.audit import KEPT_MAX
 from murmura.protocols.verification.events import Check
 from murmura.swarm.averaging.clipping import clipped_mean
-from murmura.swarm.calls import Answer
+from murmura.swarm.calls import Answer, Guard
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.tensors.wire import bytes_of, to_wire
 from murmura.swarm.verification.comparing import Comparing
@@ -63,7 +63,7 @@ def outcome(
         table = b"".join(hashlib.sha256(bytes_of(sent[index][span])).digest() for span in SPANS)
         kept.commit(peer, GROUP.committed(index, 1), table)
 
-    async def call(holder: PeerID, service: str, message: Any, *, deadline_s: float) -> Answer:
+    async def call(holder: PeerID, service: str, message: Any, *_: Any, **options: Any) -> Answer:
         member, chunk = message["body"]["member"], message["body"]["chunk"]
         if GROUP.members.index(holder) not in (member, chunk) or (withholds and holder == ACCUSED):
             return Answer()
@@ -73,7 +73,7 @@ def outcome(
         return TRUE[GROUP.members.index(peer)]
 
     async def main() -> tuple[str, int]:
-        caller: Any = SimpleNamespace(call=call)
+        caller: Any = SimpleNamespace(call=call, guard=Guard())
         async with ComputeThread("codec", queue_max=16) as codec:
             return await Comparing(JUDGE, caller, codec, recompute).outcome(kept, check)
 
