@@ -16,8 +16,6 @@ from murmura.moe.disk import part_name
 from murmura.moe.gathering import LiveExperts, mean_trunk
 from murmura.moe.info import TRUNK
 from murmura.moe.outcome import Outcome
-from murmura.moe.peer import ExpertPeer
-from murmura.moe.placing import ExpertPlacing
 from murmura.moe.stored import step_facts
 from murmura.protocols.moe.result.setbacks import flaw_of
 from murmura.protocols.moe.uid import ExpertUID
@@ -29,7 +27,6 @@ from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipPeer
 from murmura.swarm.mode import ExportRefusedError, RunContext, StageMissingError
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
-from murmura.swarm.resources import Resources
 from murmura.swarm.state.checkpoint import WHOLE
 from murmura.swarm.state.checkpoint_tensors import write_checkpoint
 from murmura.swarm.state.part import PartFacts
@@ -39,10 +36,7 @@ from murmura.swarm.state.part import PartFacts
 class Export:
     """Gathers the model on a training node."""
 
-    context: RunContext
-    resources: Resources
-    peer: ExpertPeer
-    placing: ExpertPlacing
+    experts: LiveExperts
     gossip: GossipPeer
     models: Models
 
@@ -62,28 +56,28 @@ class Export:
         whole = None
         if checkpoint:
             step, own = await self.gossip.on_model(self.models.learner.snapshot)
-            whole = _Whole(self.context, step, own)
-        experts = LiveExperts(self.context, self.resources, self.peer, self.placing)
+            whole = _Whole(self.experts.context, step, own)
         versions: list[int] = []
 
         async def load(uid: ExpertUID) -> Mapping[str, Tensor]:
-            version, state = await experts.state(uid)
+            version, state = await self.experts.state(uid)
             versions.append(version)
             if whole is not None:
                 await whole.add(part_name(uid), state)
             return parameters_of(state)
 
         model = StoredModel(step, trunk, {"trunks": trunks}, flaw=flaw)
-        facts = await _write(path, self.context.run, model, load, versions, options=options)
+        facts = await _write(path, self.experts.context.run, model, load, versions, options=options)
         return facts if whole is None else facts | {"start": encode(await whole.finish())}
 
     async def checkpoint_final(self) -> StartSpec:
         """Write a full checkpoint with the final experts. Raises ExportRefusedError, OSError."""
-        whole = _Whole(self.context, *await self.gossip.on_model(self.models.learner.snapshot))
-        experts = LiveExperts(self.context, self.resources, self.peer, self.placing)
-        for uid in self.placing.core.uids:
-            version, state = await experts.state(uid)
-            if version < self.placing.core.safeguard.final_versions.get(uid, 0):
+        whole = _Whole(
+            self.experts.context, *await self.gossip.on_model(self.models.learner.snapshot)
+        )
+        for uid in self.experts.placing.core.uids:
+            version, state = await self.experts.state(uid)
+            if version < self.experts.placing.core.safeguard.final_versions.get(uid, 0):
                 raise ExportRefusedError(f"the host of expert {uid} lacks its final state")
             await whole.add(part_name(uid), state)
         return await whole.finish()

@@ -55,8 +55,7 @@ class Exporting:
             raise ExportRefusedError("this node does not train, or has not started yet")
         if not (self.trunk.local.has_data or gossip.finished):
             raise ExportRefusedError("this node is still fetching the final model")
-        live = self.outcome.experts
-        return Export(live.context, live.resources, live.peer, live.placing, gossip, models)
+        return Export(self.outcome.experts, gossip, models)
 
     async def _while_hosted(self, work: Callable[[], Awaitable[T]]) -> T:
         """Give up once a host has failed, because the trunk's thread then waits for its experts."""

@@ -14,6 +14,7 @@ from murmura.protocols.moe.result.messages import (
     Message,
     Report,
 )
+from murmura.protocols.moe.safeguard import REPORT_LIFE_S
 from murmura.swarm.calls import CALL_FAILURES, Caller
 
 log = logging.getLogger(__name__)
@@ -22,8 +23,7 @@ Reply = TypeVar("Reply", bound=Message)
 
 LOOK_S: Final = 0.5
 _EVERY_S: Final = 5.0
-_SILENT_S: Final = 20.0
-"""A member's last report counts for this long."""
+
 _ASKED_MAX: Final = 64
 
 
@@ -42,7 +42,7 @@ class Members:
 
     @property
     def reports(self) -> Mapping[PeerID, Report]:
-        since_s = trio.current_time() - _SILENT_S
+        since_s = trio.current_time() - REPORT_LIFE_S
         return {peer: report for peer, (at_s, report) in self._heard.items() if at_s >= since_s}
 
     @property

@@ -198,9 +198,8 @@ class Outcome:
 
     def _finished(self, progress: Progress) -> Progress:
         loss = progress.held_out_loss
-        last = self._context.checkpoints.best.history.latest_at(self._steps)
-        if loss is None and last is not None and last.step == self._steps:
-            loss = last.loss
+        if loss is None:
+            loss = self._context.checkpoints.best.history.loss_at(self._steps)
         return replace(
             progress,
             finished=True,

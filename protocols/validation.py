@@ -58,6 +58,11 @@ class ValidationHistory:
         """Return the newest result at or before `step`."""
         return next((entry for entry in reversed(self.entries) if entry.step <= step), None)
 
+    def loss_at(self, step: int) -> float | None:
+        """Return the loss of exactly this step, if it was evaluated."""
+        latest = self.latest_at(step)
+        return latest.loss if latest and latest.step == step else None
+
     def initial_loss(self, first_step: int) -> float | None:
         """Return the loss before training, if this node has seen it."""
         return self.entries[0].loss if self.entries and self.entries[0].step == first_step else None

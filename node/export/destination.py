@@ -33,9 +33,9 @@ def exported_run(path: Path) -> RunID | None:
         return None
 
 
-def guard_for(path: Path, run: RunSpec, recorded: str) -> ExportGuard:
+def guard_for(path: Path, run: RunSpec, recorded: str, needs_final: bool = False) -> ExportGuard:
     """Return the conditions for an export to this path, given the final model's hash, if any."""
-    guard = ExportGuard(steps=run.training.steps, recorded=recorded)
+    guard = ExportGuard(steps=run.training.steps, recorded=recorded, needs_final=needs_final)
     first_end = run.amendment.original_steps if run.amendment else guard.steps
     with suppress(*_UNREADABLE):
         about = _about(path)

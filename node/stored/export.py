@@ -64,8 +64,7 @@ def _export_finished(
     path: Path, runs: Sequence[StoredRun], options: ExportOptions, collected: CollectedModel
 ) -> dict[str, Any]:
     """Prefer the checkpoints, which convert to any format, to a copy of an earlier export."""
-    guard = guard_for(path, collected.run, collected.sha256)
-    guard.needs_final = True
+    guard = guard_for(path, collected.run, collected.sha256, needs_final=True)
     try:
         return export_runs(path, runs, replace(options, guard=guard), final=True)
     except NodeError as error:

@@ -77,7 +77,7 @@ class Ending:
     @property
     def is_outdated(self) -> bool:
         """Whether the disk records another final model than the mode's, so that an export would fail."""
-        return bool(self._stored_name) and self._name not in (None, self._stored_name)
+        return self._differs_from_stored(self._name)
 
     async def run(self, is_loading: Callable[[], bool]) -> None:
         """Until cancelled. While `is_loading`, the mode has had no chance to rejoin its members."""
@@ -95,7 +95,7 @@ class Ending:
 
     def annotate(self, live: Progress) -> Progress:
         """Report the run as finished, if this node has its result and only members are missing."""
-        if live.finished and self.is_outdated:
+        if self._differs_from_stored(self._name_at(live)):
             return replace(live, finished=False, waiting_for=_RECORD)
         if not self._lacks_members(live):
             return live
@@ -103,8 +103,8 @@ class Ending:
             is_rejoining = self.sha256 and live.waiting_for and not self._has_looked
             return replace(live, waiting_for=_REJOINING) if is_rejoining else live
         steps = self._run.training.steps
-        last = self._checkpoints.best.history.latest_at(steps)
-        loss = last.loss if last and last.step == steps else live.held_out_loss
+        if (loss := self._checkpoints.best.history.loss_at(steps)) is None:
+            loss = live.held_out_loss
         return replace(
             live, finished=True, step=steps, steps=steps, held_out_loss=loss, waiting_for=_COMPLETE
         )
@@ -135,8 +135,7 @@ class Ending:
             return await self._mode.export(path, options)
         await self.update()
         name = self._name
-        guard = await trio.to_thread.run_sync(guard_for, path, self._run, self.sha256)
-        guard.needs_final = needs_final
+        guard = await trio.to_thread.run_sync(guard_for, path, self._run, self.sha256, needs_final)
         facts = await self._export_guarded(path, options, guard)
         record = self._record
         if record and guard.seen and not record.sha256 and record.name == name == self._name:
@@ -157,9 +156,15 @@ class Ending:
 
     @property
     def _name(self) -> str | None:
-        if not (self._is_enabled and self._concluding and self._live().finished):
+        return self._name_at(self._live())
+
+    def _name_at(self, live: Progress) -> str | None:
+        if not (self._is_enabled and self._concluding and live.finished):
             return None
         return self._concluding.final_name()
+
+    def _differs_from_stored(self, name: str | None) -> bool:
+        return bool(self._stored_name) and name not in (None, self._stored_name)
 
     def _lacks_members(self, live: Progress) -> bool:
         """Members with whole models finish by themselves, once they have compared them."""

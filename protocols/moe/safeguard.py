@@ -32,7 +32,9 @@ RECONNECT_S: Final = 15.0
 """After an outage, the first member to answer may be seconds ahead of the expert's host."""
 ASK_AGAIN_S: Final = 3.0
 """Interval between queries for an awaited expert. Other orphans get its slot meanwhile."""
-_REPORT_S: Final = 30.0
+REPORT_LIFE_S: Final = 20.0
+"""A member's last report counts for this long."""
+_REPORT_S: Final = REPORT_LIFE_S + 10.0
 """For this long, a member that has fallen silent may still be passed to `heard`."""
 COMPANY_S: Final = 60.0
 """Members that fall silent within this time of each other may be continuing together."""

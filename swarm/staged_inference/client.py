@@ -203,7 +203,8 @@ class GenerationClient:
             software = status.software or ""
         if not can_evaluate(software):
             raise CallError(peer, "bad-request", "evaluation needs version 0.4.0 or later")
-        self._evaluators.add(peer)
+        if software:
+            self._evaluators.add(peer)
 
 
 class _Session:

@@ -5,19 +5,21 @@ from __future__ import annotations
 import bisect
 from collections.abc import Callable
 
+from murmura.swarm.data.examples.example import Line
+
 
 class Origins:
-    """Filled by a `StoreWriter`."""
+    """The source of each token range of a corpus, as recorded by a `StoreWriter`."""
 
     def __init__(self) -> None:
         self._starts: list[int] = []
         self._sources: list[str] = []
-        self._running_texts: set[int] = set()
+        self._first_lines: dict[int, Line] = {}
 
-    def add(self, start: int, source: str, *, spans_lines: bool = False) -> None:
+    def add(self, start: int, source: str, *, first_line: Line | None = None) -> None:
         """Record that the tokens from `start` on come from `source`."""
-        if spans_lines:
-            self._running_texts.add(len(self._starts))
+        if first_line:
+            self._first_lines[len(self._starts)] = first_line
         self._starts.append(start)
         self._sources.append(source)
 
@@ -29,8 +31,7 @@ class Origins:
     def line_of(self, position: int, text_of: Callable[[slice], str]) -> str:
         """Like `of`, but within running text, name the token's own line."""
         index = bisect.bisect_right(self._starts, position) - 1
-        if index not in self._running_texts:
+        if (first := self._first_lines.get(index)) is None:
             return self.of(position)
-        label, _, first = self._sources[index].rpartition(" ")
         breaks = text_of(slice(self._starts[index], position)).count("\n")
-        return f"{label} {int(first) + breaks}"
+        return str(Line(first.file, first.number + breaks))

@@ -54,7 +54,7 @@ class StoreWriter:
         if record.alternatives:
             self.alternatives[key] = record.alternatives
         if self._origins is not None and sequences:
-            self._origins.add(self._end, record.source, spans_lines=record.spans_lines)
+            self._origins.add(self._end, record.source, first_line=record.first_line)
         for tokens in sequences:
             self._write(tokens.tobytes())
             self._end += len(tokens)

@@ -56,6 +56,17 @@ Example: TypeAlias = Conversation | Passage
 
 
 @dataclass(frozen=True, slots=True)
+class Line:
+    """A line of a user's file."""
+
+    file: str
+    number: int
+
+    def __str__(self) -> str:
+        return f"{self.file}, line {self.number}"
+
+
+@dataclass(frozen=True, slots=True)
 class Record:
     """An example and its origin."""
 
@@ -66,5 +77,5 @@ class Record:
     """For messages, such as `faq.csv, line 3`. Never hashed or sent."""
     alternatives: tuple[str, ...] = ()
     """Further accepted answers, for scoring. Never hashed or sent."""
-    spans_lines: bool = False
-    """It is running text, and `source` ends with the number of its first line."""
+    first_line: Line | None = None
+    """Where it begins, if it is running text over several lines."""

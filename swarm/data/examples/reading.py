@@ -15,7 +15,7 @@ from murmura.swarm.data.errors import DATA_SETTING, DataError, UnreadableError
 from murmura.swarm.data.examples.card import CARD
 from murmura.swarm.data.examples.conversion import Conversion
 from murmura.swarm.data.examples.dialects import standardized
-from murmura.swarm.data.examples.example import Passage, Record
+from murmura.swarm.data.examples.example import Line, Passage, Record
 from murmura.swarm.data.examples.files import read_file
 from murmura.swarm.data.examples.layout import Layouts
 from murmura.swarm.data.examples.numbering import with_chosen_texts
@@ -187,7 +187,8 @@ class _Reader:
         )
         for item in content:
             if isinstance(item, Passage):
-                records = [Record(item, validation, f"{name}, line {line}", spans_lines=True)]
+                first = Line(name, line)
+                records = [Record(item, validation, str(first), first_line=first)]
                 line += item.text.count("\n")
             else:
                 if item.section != section:
