@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from murmura.moe.defaults import DEFAULT_TABLE
 from murmura.moe.forecast import forecast, node_forecast
-from murmura.moe.load import load, sample_rate, step_time
+from murmura.moe.timing import estimate, sample_rate
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import TextSpec
@@ -174,9 +175,9 @@ INFO: Final = ModeInfo(
     checkpoint_parts=checkpoint_parts,
     forecast=forecast,
     node_forecast=node_forecast,
-    load=load,
+    default_table=DEFAULT_TABLE,
+    estimate=estimate,
     sample_rate=sample_rate,
-    step_time=step_time,
     part_costs=lambda run: (1.0,),
     nodes_to_start=lambda run: run.settings(MoeSpec).nodes_to_start,
     check_start="murmura.moe.start:check_start",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Literal, TypeAlias
 
@@ -13,6 +13,12 @@ from murmura.protocols.earlier_names import formerly
 from murmura.protocols.export_guard import ExportGuard
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
+from murmura.swarm.planning.estimates import Estimate, Estimator, MemberSpeed
+from murmura.swarm.planning.estimates import MethodChoice as MethodChoice
+from murmura.swarm.planning.estimates import Scaling as Scaling
+from murmura.swarm.planning.estimates import StepLoad as StepLoad
+from murmura.swarm.planning.estimates import StepTime as StepTime
+from murmura.swarm.planning.tables import ModeTable
 from murmura.swarm.units import Unit
 
 
@@ -63,83 +69,6 @@ class Forecast:
     """The weights and gradient on each further device; 0 if the part uses only one."""
     gpu_activation_bytes_max: int = 0
     """If it is more than `activation_bytes_max`, because a GPU takes larger microbatches."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StepLoad:
-    """The cost of one step on identical machines."""
-
-    samples: int
-    """Samples trained in the step, summed over all nodes."""
-    sent_bytes: float = 0.0
-    """Bytes sent per node, overlapped with computation."""
-    waited_bytes: float = 0.0
-    """Bytes sent per node while computation is blocked."""
-    waited_s: float = 0.0
-    """Additional time spent waiting for other nodes, or for the host."""
-    codec_s: float = 0.0
-    """The time to encode and decode those bytes. Their transfer takes at least as long."""
-    may_skip: bool = False
-    """Whether data that exceeds the bandwidth is dropped. Otherwise the step waits for it."""
-    link_share: float = 1.0
-    """The share of the bandwidth that a node uses at most."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StepTime:
-    """The duration of a step whose parts wait for each other."""
-
-    seconds: float
-    utilization: float
-    """The share of it in which an average node computes."""
-    limit: str
-    """What takes the most time. It completes "limited by"."""
-    background_bytes_s: float = 0.0
-    """What a node sends besides the step's `StepLoad`."""
-    efficiency: float = 1.0
-    """What a sample teaches, relative to one machine."""
-
-
-@dataclass(frozen=True, slots=True)
-class Machine:
-    """A step on n samples takes `overhead_s + n * sample_s`."""
-
-    sample_s: float
-    overhead_s: float
-    upload_bytes_s: float
-
-    def step_s(self, samples: int) -> float:
-        return self.overhead_s + samples * self.sample_s
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Scaling:
-    """Predicted performance of a run whose work is split across identical machines."""
-
-    nodes: int
-    active_nodes: int
-    """The others are on standby."""
-    samples_per_second: float
-    seconds: float
-    speedup: float
-    """Speedup in time to the same loss over one machine without rounds; 1 for one active node."""
-    local_batch: int
-    round_seconds: float
-    sent_bytes_per_second: float
-    utilization: float = 1.0
-    """The share of a round in which a machine trains."""
-    host_seconds: float = 0.0
-    """The part of a round in which host work blocks training."""
-    join_seconds: float | None = None
-    """Until a further machine trains; None if it cannot catch up with rounds of this length."""
-
-
-@dataclass(frozen=True, slots=True)
-class MethodChoice:
-    name: str
-    forecast: Scaling
-    link_too_slow: bool
-    """The bandwidth alone keeps the default method from using a second machine."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -241,31 +170,26 @@ class ModeInfo:
     """Estimates the memory of each part a node may hold; () if that requires building the model."""
     node_forecast: Callable[[RunSpec, int], Forecast] | None = None
     """The memory of one of N nodes, if each holds several parts."""
-    load: Callable[[RunSpec, int], StepLoad] | None = None
-    """Step cost on N nodes, by which `murmura plan` compares modes. If set, the rates from
-    `measure` must together cover a sample's full pass through the model.
-    """
+    default_table: ModeTable | None = None
+    """The settings that `murmura new` writes, and with which `murmura plan` compares the mode."""
+    estimate: Estimator | None = None
+    """Estimates a run's time and traffic on N members. Every forecast comes from this hook."""
     sample_rate: Callable[[RunSpec, float], float] | None = None
-    """If they do not: converts the one rate from `measure` to the whole model's samples per second."""
-    step_time: Callable[[RunSpec, int, Sequence[float], float], StepTime] | None = None
-    """(run, nodes, rates from `measure`, upload in bytes per second). By default, a step's duration
-    follows from `load`.
+    """Converts the one rate from `measure` to the whole model's samples per second. Without this
+    hook, the measured rates must together cover a sample's full pass through the model.
     """
     part_costs: Callable[[RunSpec], tuple[float, ...]] = lambda run: ()
     """The relative computation of the parts; () if it is proportional to their parameters."""
-    joining: Callable[[RunSpec, int, float, float], float | None] | None = None
-    """(run, nodes, seconds per step, upload in bytes per second) -> as `Scaling.join_seconds`."""
     shares_work: Callable[[RunSpec], bool] = lambda run: False
-    """Whether the run adapts to its nodes, so that `scaling` forecasts it in place of `load`."""
+    """Whether the run adapts to its members, so that its estimates have `Estimate.scaling`."""
+    best_method: Callable[[RunSpec, int, MemberSpeed], MethodChoice] | None = None
+    """Chooses the built-in outer method for N members."""
     stepping: Callable[[RunSpec], Stepping] = lambda run: "independent"
     """How members' work relates to the run's steps, which bounds their contributions."""
     same_lineage: str = ""
     """Async hook: (caller, peers, status section, role) -> the peers whose contribution reports
     describe this node's model. Empty means all members.
     """
-    scaling: Callable[[RunSpec, int, Machine], Scaling] | None = None
-    best_method: Callable[[RunSpec, int, Machine], MethodChoice] | None = None
-    """Chooses the built-in outer method for this many machines."""
     nodes_to_start: Callable[[RunSpec], int] = lambda run: 1
     """Number of nodes required to start training."""
     stages: Callable[[RunSpec], int] = lambda run: 0
@@ -318,3 +242,31 @@ class ModeInfo:
     """Whether a node that only hosts lacks a part of the model, and cannot fetch it."""
     check_export: str = ""
     """Hook that checks (run, parameters) before an offline export. Raises ExportError."""
+
+    # The earlier form of `estimate`. These hooks apply only to a mode without it.
+    load: Callable[[RunSpec, int], StepLoad] | None = None
+    """The cost of a step on N nodes. The other three hooks require it."""
+    step_time: Callable[[RunSpec, int, Sequence[float], float], StepTime] | None = None
+    """(run, nodes, `MemberSpeed.part_rates`, upload in bytes per second) -> `Estimate.step`."""
+    joining: Callable[[RunSpec, int, float, float], float | None] | None = None
+    """(run, nodes, seconds per step, upload in bytes per second) -> `Estimate.join_seconds`."""
+    scaling: Callable[[RunSpec, int, MemberSpeed], Scaling] | None = None
+    """Replaces the other three hooks if `shares_work` is true for the run."""
+
+    @property
+    def estimator(self) -> Estimator | None:
+        """`estimate`, or its equivalent from the earlier hooks; None if the mode has neither."""
+        return self.estimate or (self._estimate_from_load if self.load else None)
+
+    def _estimate_from_load(self, run: RunSpec, nodes: int, speed: MemberSpeed) -> Estimate:
+        assert self.load is not None
+        if self.scaling and self.shares_work(run):
+            return Estimate.of_shared_work(self.scaling(run, nodes, speed))
+        load = self.load(run, nodes)
+        upload = speed.upload_bytes_s
+        step = self.step_time(run, nodes, speed.part_rates, upload) if self.step_time else None
+        found = Estimate.of_steps(run, nodes, speed, load, step)
+        if self.joining is None:
+            return found
+        step_s = load.samples / found.samples_per_second
+        return replace(found, join_seconds=self.joining(run, nodes, step_s, upload))

@@ -43,11 +43,9 @@ STANDS_ON = {
 """Modes that use another one, each with its reason."""
 
 KNOWS_MODES = {
-    "node/create/copies.py": "a pipeline's stages are copied if that fits the link",
+    "node/create/link.py": "the link decides gossip's interval, and whether stages are copied",
     "node/create/fitting.py": "a model that fits no single machine is split into pipeline stages",
     "node/create/remote_experts.py": "a new run waits for enough machines to hold its experts",
-    "node/create/interval.py": "gossip peers push as often as the link allows",
-    "node/run/equivalents.py": "a plan compares a run with the usual table of each other mode",
     "node/modes.py": "the registry: one line per mode",
     "node/report/measure.py": "a report times a round of the mode that new runs use",
     "node/script/experts.py": "servers and layers of the Python API are a mode's",

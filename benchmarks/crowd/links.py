@@ -27,8 +27,8 @@ from benchmarks.virtual.swarm import Machine, Node, Swarm, rounds_of, simulate
 from murmura.protocols.collective.recipe import Cost, efficiency
 from murmura.protocols.collective.settings import CollectiveSpec, budget_of
 from murmura.protocols.run import AdamWSpec, RunSpec
-from murmura.swarm.collective.load import round_bytes
 from murmura.swarm.collective.replica.replica import Replica
+from murmura.swarm.collective.timing import round_bytes
 
 _MODEL: Final = {"layers": 1, "width": 128, "heads": 2}
 _CONTEXT: Final = 16

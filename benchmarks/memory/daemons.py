@@ -13,8 +13,8 @@ from typing import Any, Final
 from benchmarks.memory.watching import GB, WatchedNode
 from benchmarks.real_models.nodes import write_run
 from murmura.node.control.local import MURMURA, stop_all
+from murmura.node.forecast.memory import Memory, forecasts, peak
 from murmura.node.run.file import read_run_file
-from murmura.node.run.forecast import Machine, forecasts, peak
 
 CONTEXT: Final = 256
 _TEXT: Final = str(Path(sysconfig.get_path("stdlib"), "argparse.py"))
@@ -71,7 +71,7 @@ def measure(case: Case, export: Path | None = None) -> dict[str, Any]:
         stop_all(nodes, _WAIT_S)
         run = read_run_file(file)
     (part,) = forecasts(run)
-    forecast = peak(run, part, Machine(int(case.limit_gb * GB))).host_bytes
+    forecast = peak(run, part, Memory(int(case.limit_gb * GB))).host_bytes
     measured = max(lifecycle.peak_bytes for lifecycle in lives)
     step_s = first["training_seconds"] / first["steps_trained"]
     return {

@@ -13,8 +13,8 @@ from typing import Any, Final
 from benchmarks.memory.watching import GB, WatchedNode
 from benchmarks.real_models.nodes import write_run
 from murmura.node.control.local import stop_all
+from murmura.node.forecast.memory import Memory, forecasts, peak
 from murmura.node.run.file import read_run_file
-from murmura.node.run.forecast import Machine, forecasts, peak
 
 _TEXT: Final = str(Path(sysconfig.get_path("stdlib"), "argparse.py"))
 _STEPS: Final = 2
@@ -95,7 +95,7 @@ def _train(file: Path, memory: Sequence[int], *, forms: Sequence[str]) -> dict[s
         stop_all(nodes, _WAIT_S)
     run = read_run_file(file)
     parts = [forecasts(run)[section["stage"]] for section in sections]
-    expected = [peak(run, p, Machine(m)).host_bytes for p, m in zip(parts, memory, strict=True)]
+    expected = [peak(run, p, Memory(m)).host_bytes for p, m in zip(parts, memory, strict=True)]
     errors = [abs(each / node.peak_bytes - 1) for each, node in zip(expected, nodes, strict=True)]
     return {
         "daemons": [

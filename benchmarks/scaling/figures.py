@@ -21,7 +21,7 @@ from benchmarks.scaling.runs import (
 from benchmarks.scaling.swarm import Outcome
 from benchmarks.scaling.trials import Trials
 from murmura.protocols.collective.recipe import Cost
-from murmura.swarm.collective.load import link_seconds
+from murmura.swarm.collective.timing import link_seconds
 
 _UPLOAD_BYTES_S: Final = 20e6 / 8
 _LATENCY_S: Final = 0.05

@@ -21,6 +21,8 @@ from murmura.protocols.shown import shown
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+_MBIT: Final = re.compile(r"(\d+(?:\.\d+)?) *(?:([kmg])(?:bit(?:/s)?|(?-i:bps)))?", re.IGNORECASE)
+_BIT_PREFIXES: Final = {"k": 1e3, "m": 1e6, "g": 1e9}
 _MODEL_FILES: Final = ("config.json", "adapter_config.json", "experts.json")
 _USE_FILES: Final = (
     "amend",
@@ -235,3 +237,19 @@ class PeerIdType(click.ParamType[PeerID]):
                 f"{str(value)[:80]!a} is not a full ID, which starts with 12D3KooW", param, ctx
             )
         return peer
+
+
+class Bandwidth(click.ParamType[float]):
+    """Converts `20`, `20Mbit`, `20Mbps` or `1 Gbit/s` to bytes per second."""
+
+    name = "mbit/s"
+
+    def convert(
+        self, value: object, param: click.Parameter | None, ctx: click.Context | None
+    ) -> float:
+        if isinstance(value, float):
+            return value
+        found = _MBIT.fullmatch(str(value).strip())
+        if found is None or not float(found.group(1)):
+            self.fail(f"{value!r} is not a bandwidth such as 20Mbit", param, ctx)
+        return float(found.group(1)) * _BIT_PREFIXES[(found.group(2) or "m").lower()] / 8

@@ -10,11 +10,13 @@ from murmura.node.create import scaling_rules
 from murmura.node.create.choices import Choices
 from murmura.node.create.faster_mode import faster_mode_warning
 from murmura.node.create.findings import Dataset, Findings
-from murmura.node.create.length import FLOPS_PER_CORE, GPU_FLOPS, describe_passes
+from murmura.node.create.length import describe_passes
 from murmura.node.create.members import efficiency_advice
 from murmura.node.create.rehearsal import rehearsal_advice
-from murmura.protocols.run import RunSpec
+from murmura.node.forecast.hardware import FLOPS_PER_CORE, GPU_FLOPS
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.model_files.folder import end_tokens
+from murmura.swarm.planning.sample_cost import token_flops
 
 _GOALS: Final = {
     "facts": "Teaching facts ({how}): rows are repeated until the model knows them. If it should"
@@ -42,7 +44,7 @@ def advice_on(run: RunSpec, choices: Choices, found: Findings) -> Iterator[str]:
     if not (found.has_weights or choices.size):
         yield f"Warning: {model.folder} has no weights, so the model is trained from scratch"
     if not (found.has_weights or choices.own_data):
-        yield from _length_warnings(choices, found, model.active_parameters, passes)
+        yield from _length_warnings(choices, found, model, passes)
 
 
 def _sharing_advice(choices: Choices, *, pretrained: bool) -> Iterator[str]:
@@ -72,7 +74,7 @@ def _stopping_warning(data: Dataset, model: Path) -> Iterator[str]:
 
 
 def _length_warnings(
-    choices: Choices, found: Findings, parameters: int, passes: float
+    choices: Choices, found: Findings, model: HuggingFaceSpec, passes: float
 ) -> Iterator[str]:
     """Warn of a run from scratch that would repeat its data many times, or take years."""
     if passes > 1.05 * scaling_rules.PASSES_MAX:
@@ -82,7 +84,7 @@ def _length_warnings(
             f" it. This data suits about {size:,.0f} parameters: add text, choose a smaller model,"
             f" or use `murmura new PATH --passes {scaling_rules.PASSES_MAX}`"
         )
-    flops = 6 * parameters * passes * found.data.tokens
+    flops = token_flops(model) * passes * found.data.tokens
     if not choices.tflops and (years := flops / (found.cores * FLOPS_PER_CORE) / _YEAR_S) >= 1:
         yield (
             f"Warning: the run would take about {years:,.1f} years on this machine's CPU, or"

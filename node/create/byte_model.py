@@ -11,10 +11,13 @@ from typing import Final
 
 from murmura.node.create.choices import Choices
 from murmura.node.create.design import Design, Work, schedule_keys
-from murmura.node.create.draft import Commented, Table
 from murmura.node.create.findings import Findings
-from murmura.node.create.length import AUTOMATIC, FLOPS_PER_CORE, Length
+from murmura.node.create.length import AUTOMATIC, Length
 from murmura.node.errors import ConfigError
+from murmura.node.forecast.hardware import FLOPS_PER_CORE
+from murmura.protocols.run.model import ByteTransformerSpec
+from murmura.swarm.planning.sample_cost import token_flops
+from murmura.swarm.planning.tables import Commented, Table
 
 MUON_PASSES: Final = 10
 """Muon overfits early: on 150 kB of text, 10 passes end at a loss of 1.553 and 20 at 1.566."""
@@ -38,8 +41,12 @@ class Size:
     heads: int
 
     @property
+    def model(self) -> ByteTransformerSpec:
+        return ByteTransformerSpec(layers=self.layers, width=self.width, heads=self.heads)
+
+    @property
     def parameters(self) -> int:
-        return 12 * self.layers * self.width**2 + 512 * self.width
+        return self.model.parameters
 
 
 SIZES: Final = (
@@ -73,7 +80,7 @@ def design(choices: Choices, found: Findings) -> Design:
 
 
 def _tokens_per_second(size: Size, cores: int) -> float:
-    return cores * FLOPS_PER_CORE / (6 * size.parameters)
+    return cores * FLOPS_PER_CORE / token_flops(size.model)
 
 
 def _tokens_for(size: Size, text_bytes: int, cores: int, length: Length) -> int:

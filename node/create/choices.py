@@ -5,13 +5,20 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
-from murmura.node.create.length import FLOPS_PER_CORE, Length
+from murmura.node.create.length import Length
+from murmura.node.forecast.hardware import (
+    FlopRate,
+    Hardware,
+    expected_members,
+)
+from murmura.node.forecast.memory import Memory, usable_memory
+from murmura.node.host.config import load
 from murmura.protocols.ids import PeerID
+from murmura.protocols.run import RunSpec
 from murmura.protocols.run.training import Goal
 from murmura.protocols.run.traits import Feature
 
 EXPERT_RANK: Final = 16
-USUAL_MEMBERS: Final = 3
 DEFAULT_TOKENIZER: Final = "HuggingFaceTB/SmolLM2-135M"
 
 
@@ -70,6 +77,7 @@ class Choices:
     owner: PeerID | None = None
     no_owner: bool = True
     """Unlike the command, a program creates no owner key unless it asks for one."""
+    state_dir: str = ""
 
     def with_implied(self) -> Choices:
         """Add the options that others imply."""
@@ -80,15 +88,29 @@ class Choices:
             choices = replace(choices, stages=self.stages or machines)
         return choices
 
-    @property
-    def stage_flops(self) -> tuple[float, ...]:
-        """The FLOP/s of each stage's machine, or of one member without stages; empty if they are not given."""
-        tflops = self.tflops * max(1, self.stages) if len(self.tflops) == 1 else self.tflops
-        return tuple(1e12 * each for each in tflops)
+    def compute(self, cores: int) -> FlopRate:
+        """Return the members' speed: as stated, or that of a CPU with this many cores."""
+        return FlopRate.stated(self.tflops) if self.tflops else FlopRate.of_cpu(cores)
 
     def flops(self, cores: int) -> float:
-        """Return the FLOP/s that train one copy of the model: as given, or of this many cores."""
-        return sum(self.stage_flops) or cores * FLOPS_PER_CORE
+        """Return the FLOP/s that train one copy of the model: of all stated stages, or of one CPU."""
+        repeats = max(1, self.stages) if len(self.tflops) == 1 else 1
+        return sum(self.compute(cores).flops * repeats)
+
+    def hardware(self, cores: int) -> Hardware:
+        """Return the members for which settings are chosen.
+
+        Only their arithmetic counts, so that the fitted overheads of a CPU decide no setting.
+        """
+        return Hardware(replace(self.compute(cores), has_overhead=False), self.upload)
+
+    def member_memory(self) -> tuple[Memory, ...]:
+        """Return the stated memory, or else read this machine's. Raises ConfigError."""
+        return tuple(map(Memory, self.memory)) or (usable_memory(load({}).config),)
+
+    def member_count(self, run: RunSpec) -> int:
+        """Return the number of members to forecast."""
+        return expected_members(run, max(self.expect, self.members))
 
     @property
     def unequal_speeds(self) -> tuple[float, ...]:

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from murmura.node.create.choices import Choices
-from murmura.node.create.created_files import keep_sample, sample_folder, store_created
+from murmura.node.create.created_files import keep_sample, node_paths, sample_folder, store_created
 from murmura.node.create.draft import without_defaults
 from murmura.node.create.examples import reading_options
 from murmura.node.create.findings import Dataset
 from murmura.node.create.scaling_rules import context_for
 from murmura.node.errors import ConfigError
-from murmura.node.host.config import load
 from murmura.protocols.run.files import list_of
 from murmura.protocols.shown import counted
 from murmura.swarm.data.corpus.encoding import TokenEncoder
@@ -71,7 +71,7 @@ def survey_corpus(
     found = _sample(corpus, choices, model, context)
     for line in (*_summary(found, context), *_skipped_files(corpus.choice)):
         say(line)
-    folder = store_created({SHARD_LIST: list_of(found.shards)})
+    folder = store_created({SHARD_LIST: list_of(found.shards)}, choices.state_dir)
     data = replace(found.data, shard_list=str(folder / SHARD_LIST))
     return Dataset(
         table=without_defaults(data),
@@ -93,7 +93,10 @@ def _sample(corpus: Located, choices: Choices, model: ModelFolder, context: int)
             held_out=choices.validation or 0.05,
             column=options.column or "text",
             encoding=options.encoding,
-            downloads=Downloads(sample_folder(load({}).paths), keep_sample),
+            downloads=Downloads(
+                sample_folder(node_paths(choices.state_dir)),
+                partial(keep_sample, state_dir=choices.state_dir),
+            ),
             subset=choices.subset,
         )
     except DataError as error:

@@ -19,12 +19,12 @@ from murmura.swarm.data.shards.cache import SAMPLE_FOLDER
 _CREATED: Final = "created"
 
 
-def store_created(files: Mapping[str, bytes]) -> Path:
+def store_created(files: Mapping[str, bytes], state_dir: str = "") -> Path:
     """Write files to a directory that is named after their content, and return it. Raises NodeError."""
     digest = hashlib.sha256()
     for name, content in sorted(files.items()):
         digest.update(name.encode() + hashlib.sha256(content).digest())
-    with as_state_owner() as paths:
+    with as_state_owner(state_dir) as paths:
         folder = paths.state_dir.absolute() / _CREATED / digest.hexdigest()[:16]
         make_private_dir(paths.state_dir)
         make_private_dir(folder)
@@ -33,30 +33,35 @@ def store_created(files: Mapping[str, bytes]) -> Path:
     return folder
 
 
+def node_paths(state_dir: str) -> Paths:
+    """Return the paths in a state directory, or in the configured one. Raises ConfigError."""
+    return load({"state_dir": state_dir} if state_dir else {}).paths
+
+
 def sample_folder(paths: Paths) -> Path:
     return paths.state_dir / _CREATED / SAMPLE_FOLDER
 
 
-def keep_sample(downloads: Sequence[Path]) -> None:
+def keep_sample(downloads: Sequence[Path], state_dir: str = "") -> None:
     """Store downloaded shards in place of the last ones, if there is room. Raises NodeError."""
-    with as_state_owner() as paths:
+    with as_state_owner(state_dir) as paths:
         folder = sample_folder(paths)
         shutil.rmtree(folder, ignore_errors=True)
         make_private_dir(paths.state_dir)
         make_private_dir(folder)
     for path in downloads:
-        with suppress(OSError), path.open("rb") as source, as_state_owner():
+        with suppress(OSError), path.open("rb") as source, as_state_owner(state_dir):
             if 2 * os.fstat(source.fileno()).st_size < shutil.disk_usage(folder).free:
                 with (folder / path.name).open("wb") as target:
                     shutil.copyfileobj(source, target)
 
 
 @contextmanager
-def as_state_owner() -> Iterator[Paths]:
+def as_state_owner(state_dir: str = "") -> Iterator[Paths]:
     """Yield the node's paths. Root acts as their owner meanwhile. Raises NodeError."""
-    paths = load({}).paths
+    paths = node_paths(state_dir)
     if os.geteuid() == 0 and (user := node_user(paths.state_dir)):
         with settings_pinned(None), user.acting():
-            yield load({}).paths
+            yield node_paths(state_dir)
     else:
         yield paths

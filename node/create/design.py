@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from murmura.node.create.draft import Commented, Table
 from murmura.protocols.run import HuggingFaceSpec
+from murmura.swarm.planning.tables import Commented, Table
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

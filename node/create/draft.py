@@ -6,16 +6,14 @@ import dataclasses
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from murmura.node.errors import ConfigError
 from murmura.node.run.file import run_from_plain
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import default_of, encode
 from murmura.protocols.shown import shown
-
-Table: TypeAlias = dict[str, Any]
-"""Holds plain values, further tables, `Commented` and `Suggested`. A key with None is left out."""
+from murmura.swarm.planning.tables import Commented, Suggested, Table, plain_values, split_comment
 
 _HEADING: Final = "# Settings shared by all peers; their hash is the run ID. See `murmura help run-file` for the keys."
 _COMMENT_COLUMN: Final = 22
@@ -25,33 +23,19 @@ _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
 
 @dataclass(frozen=True, slots=True)
-class Commented:
-    """A value or a table, with a comment on its line."""
-
-    value: Any
-    comment: str
-
-
-@dataclass(frozen=True, slots=True)
-class Suggested:
-    """A value that is written as a comment, for the user to enable."""
-
-    value: Any
-    comment: str
-
-
-@dataclass(frozen=True, slots=True)
 class Draft:
     tables: Table
 
     def with_keys(self, table: str, keys: Table) -> Draft:
         """Return a draft in which a table has these keys set or, with None, removed."""
-        old, comment = _split(self.tables.get(table, {}))
+        old, comment = split_comment(self.tables.get(table, {}))
         return Draft(self.tables | {table: Commented(old | keys, comment)})
 
     def values(self) -> dict[str, Any]:
         """Return what parsing the text would give. Raises ConfigError."""
-        return dict(_plain(self.tables))
+        values = dict(plain_values(self.tables))
+        _check_encoding(values)
+        return values
 
     def run(self) -> RunSpec:
         """Validate the values. Raises ConfigError."""
@@ -72,11 +56,6 @@ def without_defaults(settings: Any) -> Any:
     }
 
 
-def two_digits(number: float) -> float:
-    """Round an estimate to two significant digits."""
-    return float(f"{number:.2g}")
-
-
 def toml(value: Any) -> str:
     """Format a value as TOML. Unprintable characters are escaped, so a terminal can show it."""
     if isinstance(value, bool):
@@ -89,26 +68,19 @@ def toml(value: Any) -> str:
     return f'"{"".join(plain)}"'
 
 
-def _split(entry: Any) -> tuple[Any, str]:
-    return (entry.value, entry.comment) if isinstance(entry, Commented) else (entry, "")
-
-
-def _plain(entry: Any) -> Any:
-    value, _ = _split(entry)
-    if isinstance(value, dict):
-        return {key: plain for key, item in value.items() if (plain := _plain(item)) is not None}
-    if isinstance(value, list | tuple):
-        return [_plain(item) for item in value]
-    if isinstance(value, str) and _SURROGATE.search(value):
+def _check_encoding(value: Any) -> None:
+    if isinstance(value, dict | list):
+        for item in value.values() if isinstance(value, dict) else value:
+            _check_encoding(item)
+    elif isinstance(value, str) and _SURROGATE.search(value):
         raise ConfigError(f"a run file cannot contain {value!a}, which is not UTF-8", "rename it")
-    return None if isinstance(value, Suggested) else value
 
 
 def _lines(table: Table, prefix: str) -> Iterator[str]:
     nested: list[str] = []  # TOML requires them after the table's own keys
     for name, entry in table.items():
         key = name if re.fullmatch(r"[\w-]+", name, re.ASCII) else toml(name)
-        value, comment = _split(entry)
+        value, comment = split_comment(entry)
         if isinstance(value, dict):
             nested += ["", _line(f"[{prefix}{key}]", comment), *_lines(value, f"{prefix}{key}.")]
         elif isinstance(value, Suggested):

@@ -8,12 +8,13 @@ from typing import Final
 from murmura.node.create import byte_model, fine_tuning, pretraining
 from murmura.node.create.choices import Choices
 from murmura.node.create.design import Design, Work
-from murmura.node.create.draft import Commented, Draft, Table
-from murmura.node.create.duration import slowdown, step_overhead_s
+from murmura.node.create.draft import Draft
 from murmura.node.create.findings import Dataset, Findings
-from murmura.node.create.mode_tables import MODE_TABLES
 from murmura.node.create.rehearsal import rehearsal_table
+from murmura.node.errors import ConfigError
+from murmura.node.modes import info_of
 from murmura.protocols.shown import duration
+from murmura.swarm.planning.tables import Commented, Table, Workload, plain_values
 
 _EVALUATED_MIN: Final = 16
 _OVERRUN_MAX: Final = 1.01
@@ -22,7 +23,9 @@ _OVERRUN_MAX: Final = 1.01
 def draft_run(choices: Choices, found: Findings) -> Draft:
     """Raises ConfigError if there is too little data."""
     design = _design_within_hours(choices, found)
-    mode = MODE_TABLES[choices.run_mode]
+    mode = info_of(choices.run_mode).default_table
+    if mode is None:
+        raise ConfigError(f"the mode {choices.run_mode} has no default table", "write its run file")
     return Draft(
         {
             "name": choices.name,
@@ -35,8 +38,30 @@ def draft_run(choices: Choices, found: Findings) -> Draft:
                 "rehearsal": rehearsal_table(found.data.rehearsal),
             },
             "optimizer": design.optimizer | _state_keys(choices),
-            choices.run_mode: mode.table(choices, found, design),
+            choices.run_mode: mode.table(_workload(choices, found, design)),
         }
+    )
+
+
+def _workload(choices: Choices, found: Findings, design: Design) -> Workload:
+    work = design.work
+    return Workload(
+        model=found.model,
+        width=design.width,
+        trained_parameters=design.trained_parameters,
+        pretrained=found.has_weights,
+        optimizer=plain_values(design.optimizer).get("kind", "adamw"),
+        steps=work.steps,
+        batch=work.batch,
+        sample_tokens=found.data.sequence_tokens,
+        step_s=work.seconds / work.steps,
+        divides_work=not choices.own_data,
+        members=choices.members,
+        expected_members=choices.expect,
+        upload_bytes_s=choices.upload,
+        stages=choices.stages,
+        stage_speeds=choices.unequal_speeds,
+        experts=choices.moe,
     )
 
 
@@ -54,14 +79,12 @@ def _design_within_hours(choices: Choices, found: Findings) -> Design:
 
 
 def _seconds(choices: Choices, found: Findings, design: Design) -> float:
-    overhead_s = step_overhead_s(
-        choices,
-        layers=design.layers,
-        trained_parameters=design.trained_parameters,
-        cores=found.cores,
+    compute = choices.compute(found.cores)
+    overhead_s = compute.overhead_s(
+        layers=design.layers, trained_parameters=design.trained_parameters
     )
     work = design.work
-    return work.seconds * slowdown(choices, width=design.width) + work.steps * overhead_s
+    return work.seconds * compute.slowdown(width=design.width) + work.steps * overhead_s
 
 
 def _design(choices: Choices, found: Findings) -> Design:

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-import functools
-import statistics
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from murmura.node.create.choices import Choices
 from murmura.node.create.findings import Findings
-from murmura.node.create.length import FLOPS_PER_CORE, GPU_FLOPS
-from murmura.node.create.speed import HOME_BYTES_S, expected_members, sample_flops
-from murmura.node.host.config import load
+from murmura.node.forecast.comparison import preferred
+from murmura.node.forecast.equivalents import in_other_modes, loses_experts
+from murmura.node.forecast.hardware import (
+    FlopRate,
+    Hardware,
+)
+from murmura.node.forecast.plan import Plan, plan_for
 from murmura.node.modes import info_of
-from murmura.node.run.equivalents import in_other_modes, loses_experts
-from murmura.node.run.forecast import Machine, usable_machine
-from murmura.node.run.plan import plan_at_speed, with_memory
 from murmura.protocols.run import RunSpec
 
 _SEVERAL: Final = 3.0
@@ -25,31 +25,36 @@ _SAVED_S_MIN: Final = 60.0
 
 def faster_mode_warning(run: RunSpec, choices: Choices, found: Findings) -> Iterator[str]:
     """Yield at most one line. With members' own data, the modes do not compare by speed alone."""
-    if choices.own_data or info_of(run.mode).load is None:
+    if choices.own_data or info_of(run.mode).estimator is None:
         return
-    nodes = expected_members(run, choices)
-    upload = choices.upload or HOME_BYTES_S
+    nodes = choices.member_count(run)
     others = _alternatives(run, choices, nodes)
-    for machines, flops in _speeds(choices, found).items():
-        rate = flops / sample_flops(run, found)
-        forecast = functools.partial(plan_at_speed, nodes=nodes, rate=rate, upload_bytes_s=upload)
-        own = forecast(run)
-        plans = [(forecast(other), other) for other in others]
-        for plan, other in sorted(plans, key=lambda pair: -pair[0].gain):
-            times = plan.gain / own.gain
-            if times < _SEVERAL or own.seconds * (1 - 1 / times) < _SAVED_S_MIN:
-                break
-            if with_memory(plan, other, _memory(choices)).fits:
-                link = "" if choices.upload else " (assumed; see `murmura new PATH --upload RATE`)"
-                dense = " (without experts)" if loses_experts(run) else ""
-                limit = f" This run would be limited by {own.limit}." if own.limit else ""
-                yield (
-                    f"Warning: {other.mode} mode{dense} would fit, and be about {times:,.0f} times"
-                    f" as fast on {nodes} {machines} with {upload * 8 / 1e6:g} Mbit/s of upload{link}."
-                    f"{limit} Use {_command(other)}, or compare them with"
-                    " `murmura plan`"
-                )
-                return
+    for hardware in _likely_hardware(choices, found):
+        own = plan_for(run, hardware, nodes)
+        faster = {
+            other.mode: other
+            for other in others
+            if _is_much_faster(plan_for(other, hardware, nodes), own)
+        }
+        if not faster:
+            continue
+        sized = replace(hardware, memory=choices.member_memory())
+        plans = (plan_for(other, sized, nodes) for other in faster.values())
+        if best := preferred([plan for plan in plans if plan.fits]):
+            link = "" if choices.upload else " (assumed; see `murmura new PATH --upload RATE`)"
+            dense = " (without experts)" if loses_experts(run) else ""
+            limit = f" This run would be limited by {own.limit}." if own.limit else ""
+            yield (
+                f"Warning: {best.mode} mode{dense} would fit, and be about {best.gain / own.gain:,.0f}"
+                f" times as fast on {nodes} {hardware.compute.name} with {hardware.link}{link}."
+                f"{limit} Use {_command(faster[best.mode])}, or compare them with `murmura plan`"
+            )
+            return
+
+
+def _is_much_faster(other: Plan, own: Plan) -> bool:
+    times = other.gain / own.gain
+    return times >= _SEVERAL and own.seconds * (1 - 1 / times) >= _SAVED_S_MIN
 
 
 def _alternatives(run: RunSpec, choices: Choices, nodes: int) -> list[RunSpec]:
@@ -59,18 +64,11 @@ def _alternatives(run: RunSpec, choices: Choices, nodes: int) -> list[RunSpec]:
     return [other for other in runs[1:] if info_of(other.mode).stages(other) <= stages_max]
 
 
-def _speeds(choices: Choices, found: Findings) -> dict[str, float]:
-    """Return the FLOP/s of the machines that members may have. A link limits GPUs first."""
-    if choices.tflops:
-        return {"such machines": statistics.fmean(choices.stage_flops)}
-    speeds = {"CPUs like this one": found.cores * FLOPS_PER_CORE}
-    if choices.has_model:
-        speeds[f"GPUs of {GPU_FLOPS / 1e12:g} TFLOP/s"] = GPU_FLOPS
-    return speeds
-
-
-def _memory(choices: Choices) -> Machine:
-    return Machine(min(choices.memory)) if choices.memory else usable_machine(load({}).config)
+def _likely_hardware(choices: Choices, found: Findings) -> Iterator[Hardware]:
+    """Yield the machines that members may have. A link limits GPUs first."""
+    yield choices.hardware(found.cores)
+    if choices.has_model and not choices.tflops:
+        yield Hardware(FlopRate.of_gpu(), choices.upload)
 
 
 def _command(run: RunSpec) -> str:

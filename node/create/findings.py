@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from murmura.node.create.draft import Table
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.training import Goal, RehearsalSpec
+from murmura.swarm.planning.tables import Table
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,11 +11,12 @@ from typing import Final
 
 from murmura.node.create.choices import Choices
 from murmura.node.create.design import Design, Work, model_table, schedule_keys
-from murmura.node.create.draft import Table, two_digits
 from murmura.node.create.findings import Findings
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.training import Goal
 from murmura.swarm.models.footprint import trained_parameters, whole
+from murmura.swarm.planning.sample_cost import token_flops
+from murmura.swarm.planning.tables import Table, two_digits
 
 PASSES: Final = 20
 """Passes over the text, after which a small model without weights only memorizes it."""
@@ -66,9 +67,7 @@ def samples_min(sequences: int, teach: Goal, *, tunes_on_text: bool = False) -> 
 
 def _work(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Work:
     data = found.data
-    flops = choices.flops(found.cores)
-    # Frozen weights have no gradient, which saves a third of the work.
-    per_second = flops / ((4 + 2 * model.trained_share) * model.active_parameters)
+    per_second = choices.flops(found.cores) / token_flops(model)
     per_second *= data.sequence_tokens / data.work_tokens(staged=bool(choices.stages))
     tunes_on_text = found.has_weights and data.is_plain_text
     least = samples_min(data.sequences, data.teach, tunes_on_text=tunes_on_text)

@@ -9,16 +9,16 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Literal
 
 from murmura.node.create.choices import Choices
-from murmura.node.create.draft import Commented, Draft
+from murmura.node.create.draft import Draft
 from murmura.node.create.drafting import draft_run
 from murmura.node.create.findings import Findings
 from murmura.node.errors import ConfigError
-from murmura.node.host.config import load
-from murmura.node.run.forecast import Machine, describe_need, forecasts, least_need, usable_machine
+from murmura.node.forecast.memory import Memory, describe_need, forecasts, least_need
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.traits import Feature, modes_with
 from murmura.swarm.models.cut import Cut, even_layers, layers_for_memory, layers_for_speed
 from murmura.swarm.pipeline.planning.forecast import forecast_of
+from murmura.swarm.planning.tables import Commented
 
 if TYPE_CHECKING:
     from murmura.node.create.model_folder import ModelFolder
@@ -40,7 +40,7 @@ def fitted_draft(
 
     fitter = Fitter(
         run_of=lambda setup: draft_of(setup).run(),
-        machines=list(map(Machine, choices.memory)) or [usable_machine(load({}).config)],
+        machines=choices.member_memory(),
         pretrained=found.has_weights and not choices.has_remote_experts,
         may_split=not choices.has_remote_experts
         and bool(modes_with(Feature.NEW, Feature.SPLIT_MODEL, choices.data_feature)),
@@ -107,7 +107,7 @@ class Fitter:
     """
 
     run_of: Callable[[Setup], RunSpec]
-    machines: Sequence[Machine]
+    machines: Sequence[Memory]
     pretrained: bool
     may_split: bool = True
     speeds: Sequence[float] = ()

@@ -37,7 +37,12 @@ def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
         return kept
     from murmura.node.create.run_file import create_run_file
 
-    choices = Choices(model=model, owner=default_key(folder.parent).peer_id, no_owner=False)
+    choices = Choices(
+        model=model,
+        owner=default_key(folder.parent).peer_id,
+        no_owner=False,
+        state_dir=str(folder.parent),
+    )
     text = create_run_file(place, choices, say_on_stderr)
     if kept.exists():
         what = "text or model has" if model else "the text has"

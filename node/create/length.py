@@ -6,10 +6,6 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
-FLOPS_PER_CORE: Final = 2e10
-"""Typical float32 training throughput per core; measured from 1.2e10 to 6e10."""
-GPU_FLOPS: Final = 3e13
-"""Assumed for a recent consumer GPU."""
 HOURS: Final = 2.0
 """The default limit on the time that one such machine needs for the arithmetic."""
 _PASSES_MAX: Final = 10**6

@@ -9,15 +9,16 @@ from typing import Final
 
 from murmura.node.create.byte_model import MUON_PASSES
 from murmura.node.create.choices import Choices
-from murmura.node.create.draft import Commented, Draft
+from murmura.node.create.draft import Draft
 from murmura.node.create.findings import Findings
 from murmura.node.create.length import AUTOMATIC
-from murmura.node.create.speed import describe_machines, member_machine, member_with_overhead
+from murmura.node.forecast.plan import estimate, scaling_of
 from murmura.node.modes import info_of
 from murmura.protocols.recipes import PASSES_MAX
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import duration
-from murmura.swarm.mode_info import Machine, Scaling
+from murmura.swarm.planning.estimates import MemberSpeed, Scaling
+from murmura.swarm.planning.tables import Commented
 
 _FACTORS: Final = (1, 1.25, 1.5, 1.75, 2, 2.5, 3, 3.5, 4, 5, 6, 8)
 _ENOUGH: Final = 0.95
@@ -56,24 +57,22 @@ def sized_for_members(
 
 def efficiency_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[str]:
     """Say what the expected members gain in time, and lose per token."""
-    scaling = info_of(run.mode).scaling
-    if scaling is None or not (members := _members(run, choices)):
+    if not (members := _members(run, choices)):
         return
-    machine = member_machine(run, choices, found)
-    forecast = scaling(run, members, machine)
-    link = f"{machine.upload_bytes_s * 8 / 1e6:g} Mbit/s of upload"
-    group = (
-        f"{describe_machines(members, choices)} with {link}{'' if choices.upload else ' (assumed)'}"
-    )
+    hardware = choices.hardware(found.cores)
+    forecast = scaling_of(run, hardware, members)
+    assumed = "" if choices.upload else " (assumed)"
+    group = f"{members} {hardware.compute.name} with {hardware.link}{assumed}"
     if round(forecast.speedup, 1) <= 1:
         yield f"Members: {group} would be no faster than one; see `murmura plan`"
         return
-    seconds = scaling(run, members, member_with_overhead(run, choices, found)).seconds
+    with_overhead = replace(hardware, compute=choices.compute(found.cores))
+    seconds = estimate(run, with_overhead, members).seconds
     waiting = members - forecast.active_nodes
     yield (
         f"Members: {group} would take about {duration(seconds)}. One would need {forecast.speedup:.1f} times"
         f" as long for the same loss. A token teaches them about"
-        f" {_efficiency(forecast, machine):.0%} of what it teaches one machine"
+        f" {_efficiency(forecast, hardware.speed(run)):.0%} of what it teaches one machine"
         + (f". The group is full, so {waiting} would wait for a seat" if waiting else "")
     )
 
@@ -82,7 +81,7 @@ def _members(run: RunSpec, choices: Choices) -> int:
     """Return the stated number of members that divide the run's work, or 0."""
     info = info_of(run.mode)
     members = choices.expect or choices.members
-    return members if members > 1 and info.scaling and info.shares_work(run) else 0
+    return members if members > 1 and info.shares_work(run) else 0
 
 
 def _efficiency_at(factor: float, run: RunSpec, choices: Choices, found: Findings) -> float:
@@ -91,12 +90,12 @@ def _efficiency_at(factor: float, run: RunSpec, choices: Choices, found: Finding
     longer = replace(run, training=replace(run.training, steps=steps, tokens=0, passes=0.0))
     info = info_of(run.mode)
     members = _members(run, choices)
-    machine = member_machine(run, choices, found)
+    hardware = choices.hardware(found.cores)
+    speed = hardware.speed(run)
     if choices.upload and info.best_method:
-        return _efficiency(info.best_method(longer, members, machine).forecast, machine)
-    assert info.scaling is not None
-    return _efficiency(info.scaling(longer, members, machine), machine)
+        return _efficiency(info.best_method(longer, members, speed).forecast, speed)
+    return _efficiency(scaling_of(longer, hardware, members), speed)
 
 
-def _efficiency(forecast: Scaling, machine: Machine) -> float:
-    return min(1.0, forecast.speedup / (forecast.samples_per_second * machine.sample_s))
+def _efficiency(forecast: Scaling, speed: MemberSpeed) -> float:
+    return min(1.0, forecast.speedup / (forecast.samples_per_second * speed.sample_s))

@@ -14,7 +14,7 @@ from typing import Any
 
 from murmura.node.create.choices import DEFAULT_TOKENIZER, Choices
 from murmura.node.create.downloads import download_notes
-from murmura.node.create.draft import Commented, Draft
+from murmura.node.create.draft import Draft
 from murmura.node.create.hub import model_on_disk
 from murmura.node.create.sized_model import create_model
 from murmura.node.errors import ConfigError
@@ -38,6 +38,7 @@ from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.extra import needs_extra, quietly
 from murmura.swarm.model_files.folder import GGUF_SUFFIX, is_partial, weight_files
 from murmura.swarm.models.cut import cut_for
+from murmura.swarm.planning.tables import Commented
 
 
 def open_model_folder(choices: Choices, say: Callable[[str], None]) -> ModelFolder:
@@ -161,6 +162,7 @@ def _directory(choices: Choices, say: Callable[[str], None]) -> Path:
             context=choices.context,
             stages=choices.stages,
             experts=choices.moe,
+            state_dir=choices.state_dir,
         )
     path = Path(model_on_disk(choices.model, say)).expanduser().absolute()
     return unpack_gguf(path) if path.suffix == GGUF_SUFFIX else path

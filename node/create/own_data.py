@@ -6,11 +6,12 @@ import math
 
 from murmura.node.create.byte_model import MUON_PASSES
 from murmura.node.create.choices import Choices
-from murmura.node.create.draft import Table, without_defaults
+from murmura.node.create.draft import without_defaults
 from murmura.node.create.fine_tuning import PASSES, TUNING_PASSES, samples_min
 from murmura.node.create.length import AUTOMATIC
 from murmura.protocols.run.data import LocalFiles
 from murmura.swarm.data.corpus.survey import Limits, Survey, format_for_members
+from murmura.swarm.planning.tables import Table
 
 
 def own_table(found: Survey, choices: Choices, *, has_weights: bool) -> Table:

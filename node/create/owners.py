@@ -7,27 +7,27 @@ from collections.abc import Callable
 from murmura.node.amendments.keys import default_key
 from murmura.node.create.choices import Choices
 from murmura.node.create.created_files import as_state_owner
-from murmura.node.create.draft import Commented, Table
 from murmura.node.errors import NodeError
 from murmura.node.host.identity import Identity
 from murmura.protocols.ids import PeerID
+from murmura.swarm.planning.tables import Commented, Table
 
 
 def security_table(choices: Choices, say: Callable[[str], None]) -> Table:
     """Return the table, which may be empty. Keys are created at their first use. Raises NodeError."""
     table: Table = {}
-    if not choices.no_owner and (owner := choices.owner or _default_owner(say)):
+    if not choices.no_owner and (owner := choices.owner or _default_owner(choices.state_dir, say)):
         table["owner_key"] = Commented(str(owner), "may change the run with `murmura amend`")
     if choices.guests:
         table["owner"] = Commented(
-            str(_this_node()),
+            str(_this_node(choices.state_dir)),
             "this machine's node; add peers to the allowlist with `murmura admit`",
         )
     return table
 
 
-def _default_owner(say: Callable[[str], None]) -> PeerID | None:
-    with as_state_owner() as paths:
+def _default_owner(state_dir: str, say: Callable[[str], None]) -> PeerID | None:
+    with as_state_owner(state_dir) as paths:
         try:
             return default_key(paths.state_dir).peer_id
         except NodeError as error:
@@ -37,7 +37,7 @@ def _default_owner(say: Callable[[str], None]) -> PeerID | None:
             return None
 
 
-def _this_node() -> PeerID:
-    with as_state_owner() as paths:
+def _this_node(state_dir: str) -> PeerID:
+    with as_state_owner(state_dir) as paths:
         paths.prepare()
         return Identity.load_or_create(paths.identity).peer_id

@@ -8,10 +8,11 @@ from typing import Final
 from murmura.node.create import scaling_rules
 from murmura.node.create.choices import Choices
 from murmura.node.create.design import Design, Work, model_table, schedule_keys
-from murmura.node.create.draft import Commented, Table, two_digits
 from murmura.node.create.findings import Findings
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.traits import Feature, traits_of
+from murmura.swarm.planning.sample_cost import token_flops
+from murmura.swarm.planning.tables import Commented, Table, two_digits
 
 _BATCH_MIN: Final = 4
 
@@ -31,8 +32,7 @@ def design(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Design:
 
 def _work(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Work:
     data = found.data
-    flops = choices.flops(found.cores)
-    per_second = flops / (6 * model.active_parameters)
+    per_second = choices.flops(found.cores) / token_flops(model)
     tokens = choices.length.in_tokens(
         per_pass=data.tokens,
         per_second=per_second,

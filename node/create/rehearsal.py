@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from murmura.node.create.choices import Choices
-from murmura.node.create.draft import Commented
 from murmura.node.create.findings import Dataset
 from murmura.node.errors import ConfigError
 from murmura.protocols.run.training import RehearsalSpec
 from murmura.swarm.data.corpus.encoding import TokenEncoder
 from murmura.swarm.data.corpus.survey import Survey, format_for_members
+from murmura.swarm.planning.tables import Commented
 from murmura.swarm.rehearsal.rows import fitting_context
 
 if TYPE_CHECKING:

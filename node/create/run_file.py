@@ -9,24 +9,22 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from murmura.node.create.activations import with_activations
 from murmura.node.create.advice import advice_on
 from murmura.node.create.choices import Choices
 from murmura.node.create.conflicts import refuse_conflicts
-from murmura.node.create.copies import with_copies
 from murmura.node.create.corpus import find_corpus, survey_corpus
 from murmura.node.create.drafting import draft_run
 from murmura.node.create.examples import survey_examples
 from murmura.node.create.findings import Findings
 from murmura.node.create.fitting import fitted_draft
-from murmura.node.create.interval import with_interval
+from murmura.node.create.link import (
+    adapted_to_link,
+)
 from murmura.node.create.members import sized_for_members
-from murmura.node.create.method import with_method
 from murmura.node.create.owners import security_table
 from murmura.node.create.remote_experts import check_experts, with_hosts
 from murmura.node.errors import ConfigError
 from murmura.node.host.container import cores_available
-from murmura.node.modes import info_of
 from murmura.protocols.run.spec import RUN_BYTES_MAX
 from murmura.protocols.shown import shown
 from murmura.swarm.data.errors import DataError
@@ -55,14 +53,7 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
     except DataError as error:
         raise ConfigError(str(error)) from error
     draft = sized_for_members(draft, choices, found, say)
-    if choices.upload and choices.stages:
-        draft = with_activations(draft, choices, found, say)
-    elif choices.upload and choices.run_mode == "gossip":
-        draft = with_interval(draft, choices, found, say)
-    elif choices.upload and info_of(choices.run_mode).best_method:
-        draft = with_method(draft, choices, found, say)
-    if choices.stages > 1:
-        draft = with_copies(draft, choices, found, say)
+    draft = adapted_to_link(draft, choices, found, say)
     if model and choices.has_remote_experts:
         draft = with_hosts(draft, choices, say)
     if security:

@@ -25,7 +25,13 @@ _TOKENIZER_FILES: Final = (
 
 
 def create_model(
-    size: int, tokenizer: str, *, context: int = 0, stages: int = 0, experts: int = 0
+    size: int,
+    tokenizer: str,
+    *,
+    context: int = 0,
+    stages: int = 0,
+    experts: int = 0,
+    state_dir: str = "",
 ) -> Path:
     """Return the directory. `tokenizer` is a directory or a Hub model. Raises NodeError."""
     try:
@@ -45,7 +51,7 @@ def create_model(
         bos=loaded.bos_token_id,
         eos=loaded.eos_token_id,
     )
-    return store_created(files | {CONFIG: json.dumps(config, indent=2).encode()})
+    return store_created(files | {CONFIG: json.dumps(config, indent=2).encode()}, state_dir)
 
 
 def _tokenizer_files(place: str) -> dict[str, bytes]:

@@ -20,9 +20,9 @@ from murmura.node import exit_codes
 from murmura.node.demo.result import Options, Result, Slow
 from murmura.node.demo.screen import Screen, open_screen
 from murmura.node.errors import NodeError
+from murmura.node.forecast.memory import memory_free_bytes
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.paths import SOCKET_NAME_BYTES_MAX, temporary_root
-from murmura.node.run.forecast import memory_free_bytes
 from murmura.swarm.system.readings import process_age_s
 
 SCENARIOS: Final = {

@@ -26,6 +26,7 @@ from murmura.node.doctor.reachability import (
 )
 from murmura.node.doctor.transport import startable_p2pd
 from murmura.node.errors import ConfigError, NodeError, file_error
+from murmura.node.forecast.memory import check_fits, forecasts, memory_free_bytes
 from murmura.node.host.config import Effective, NodeConfig, flag_name
 from murmura.node.host.container import cores_available, memory_limit_bytes
 from murmura.node.host.files import write_atomically
@@ -36,7 +37,6 @@ from murmura.node.host.paths import Paths
 from murmura.node.p2pd.addresses import check_can_listen
 from murmura.node.run.disk import checkpoint_bytes
 from murmura.node.run.file import check_data, check_node_options, options_of
-from murmura.node.run.forecast import check_fits, forecasts, memory_free_bytes
 from murmura.node.run.membership import Membership, resolve
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.run import RunSpec

@@ -15,6 +15,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
+from murmura.swarm.planning.sample_cost import mean_tokens
 
 log = logging.getLogger(__name__)
 
@@ -55,10 +56,6 @@ def write_history(folder: Path, history: LedgerHistory) -> None:
 
 def unit_of(run: RunSpec) -> Unit:
     """Use only the run file, so that the counts reveal nothing about a member's data."""
-    data = run.data
-    if data.is_scripted:  # a script chooses its own batches
+    if run.data.is_scripted:  # a script chooses its own batches
         return Unit("steps", 1 / run.training.batch)
-    if data.example_tokens and (run.has_examples or data.is_private):
-        return Unit("tokens", data.example_tokens)
-    context = run.model.context
-    return Unit("tokens", context) if context > 1 else Unit()
+    return Unit("tokens", mean_tokens(run)) if run.model.context > 1 else Unit()

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 import trio
 
+from murmura.node.forecast.traffic import expected_traffic
 from murmura.node.host.config import Effective, NodeConfig
 from murmura.node.host.logs import DISPLAY
 from murmura.node.modes import info_of
-from murmura.node.monitoring.traffic import expected_traffic
 from murmura.node.participation.participation import Participation
 from murmura.node.run.choice import Choice
 from murmura.protocols.run import RunSpec

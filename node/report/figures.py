@@ -16,7 +16,7 @@ class Agreement:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Memory:
+class MemoryUse:
     peak_bytes: int
     forecast_bytes: int
 
@@ -38,9 +38,9 @@ class Report:
     tokens_per_second: float
     transformers_tokens_per_second: float
     agreement: Agreement
-    host_memory: Memory
+    host_memory: MemoryUse
     """The peak is this process's; the forecast is a node's, with its network processes."""
-    gpu_memory: Memory | None
+    gpu_memory: MemoryUse | None
     round_seconds: dict[str, float]
     """Wall time by phase; see `swarm.collective.round_cost`."""
 

@@ -12,12 +12,12 @@ from typing import Final
 import torch
 
 from murmura.node.errors import ConfigError, NodeError, file_error
+from murmura.node.forecast.memory import Memory, forecasts, memory_free_bytes, peak, program_bytes
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.limits import processor
 from murmura.node.report import baseline
-from murmura.node.report.figures import Memory, Report
+from murmura.node.report.figures import MemoryUse, Report
 from murmura.node.report.random_run import fitting_run, random_task
-from murmura.node.run.forecast import Machine, forecasts, memory_free_bytes, peak, program_bytes
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.collective.round_cost import round_seconds
@@ -48,7 +48,7 @@ def measure(config: NodeConfig, seconds: float, say: Callable[[str], None]) -> R
     try:
         device = devices.find_device(config.device)
         gpu_bytes = 0 if device == "cpu" else devices.free_bytes(device)
-        machine = Machine(memory_free_bytes(config), gpu_bytes)
+        machine = Memory(memory_free_bytes(config), gpu_bytes)
         with offline(), quietly(), tempfile.TemporaryDirectory(prefix="murmura-") as folder:
             return _measure(fitting_run(Path(folder), machine), device, machine, seconds, say)
     except DeviceError as error:
@@ -68,7 +68,7 @@ def measure(config: NodeConfig, seconds: float, say: Callable[[str], None]) -> R
 
 
 def _measure(
-    run: RunSpec, device: str, machine: Machine, seconds: float, say: Callable[[str], None]
+    run: RunSpec, device: str, machine: Memory, seconds: float, say: Callable[[str], None]
 ) -> Report:
     model = run.model.require(HuggingFaceSpec)
     (part,) = forecasts(run)
@@ -90,8 +90,8 @@ def _measure(
     say("timing a round")
     phases = round_seconds(run, learner)
     forecast = peak(run, part, machine)
-    host = Memory(peak_bytes=peak_resident_bytes(), forecast_bytes=forecast.host_bytes)
-    gpu = Memory(peak_bytes=devices.peak_bytes(device), forecast_bytes=forecast.gpu_bytes)
+    host = MemoryUse(peak_bytes=peak_resident_bytes(), forecast_bytes=forecast.host_bytes)
+    gpu = MemoryUse(peak_bytes=devices.peak_bytes(device), forecast_bytes=forecast.gpu_bytes)
 
     say("comparing with transformers on the CPU")
     network = bare(open_config(Path(model.folder)))

@@ -12,7 +12,7 @@ from typing import Final
 import numpy as np
 
 from murmura.node.errors import ConfigError
-from murmura.node.run.forecast import Machine, describe_need, forecasts, least_need
+from murmura.node.forecast.memory import Memory, describe_need, forecasts, least_need
 from murmura.protocols.run import HuggingFaceSpec, RunSpec, run_from_plain
 from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.data.corpus.store import Entry
@@ -42,7 +42,7 @@ _HEAD_WIDTH: Final = 64
 _NO_HASH: Final = "0" * 64
 
 
-def fitting_run(folder: Path, machine: Machine) -> RunSpec:
+def fitting_run(folder: Path, machine: Memory) -> RunSpec:
     """Write the config of the largest model that fits. Raises ConfigError, DataError, OSError."""
     for size in SIZES if machine.gpu_bytes else SIZES[-1:]:
         run = _write_run(folder, size)
@@ -68,15 +68,15 @@ def random_task(run: RunSpec, lengths: Sequence[int]) -> TextTask:
     return TextTask(run, Corpus(tokens.data, (), sequences, sequences, given=False, duplicates=0))
 
 
-def _need(run: RunSpec, machine: Machine) -> Machine:
+def _need(run: RunSpec, machine: Memory) -> Memory:
     """The plain loop takes a whole batch at once."""
     model = run.model.require(HuggingFaceSpec)
     (part,) = forecasts(run)
     least = least_need(run, part, machine)
     batch = Activations.of(model, whole(model)).size(run.training.batch * model.context, Savings())
     if machine.gpu_bytes:  # the host has the reference model and its gradient
-        return Machine(least.host_bytes + 8 * model.parameters, least.gpu_bytes + batch)
-    return Machine(least.host_bytes + batch)
+        return Memory(least.host_bytes + 8 * model.parameters, least.gpu_bytes + batch)
+    return Memory(least.host_bytes + batch)
 
 
 def _write_run(folder: Path, size: Size) -> RunSpec:

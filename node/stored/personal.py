@@ -13,11 +13,11 @@ from safetensors.torch import load_file
 from murmura.node.amendments.stored_run import stored_run
 from murmura.node.errors import NodeError
 from murmura.node.export.checkpoints import write_model
+from murmura.node.forecast.memory import room_for_activations
 from murmura.node.history.contributions import read_ledger
 from murmura.node.history.model_card import write_credits
 from murmura.node.host.config import Effective, NodeConfig
 from murmura.node.host.paths import Paths
-from murmura.node.run.forecast import room_for_activations
 from murmura.node.run.last_run import addressed_run
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation

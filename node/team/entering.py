@@ -9,6 +9,7 @@ from typing import Final
 
 from murmura.node.amendments.store import inherit_access
 from murmura.node.errors import ConfigError
+from murmura.node.forecast.memory import check_fits
 from murmura.node.host.config import Effective, NodeConfig, flag_name
 from murmura.node.host.files import write_atomically
 from murmura.node.host.paths import KEPT_RUN, make_private_dir
@@ -20,7 +21,6 @@ from murmura.node.run.file import (
     read_run_file,
     refused_pattern,
 )
-from murmura.node.run.forecast import check_fits
 from murmura.node.run.last_run import NAMED
 from murmura.node.run.membership import read_invite
 from murmura.node.run.relay_pass import keep_pass, stored_pass

@@ -7,10 +7,10 @@ import logging
 from collections.abc import Iterable
 
 from murmura.node.errors import NodeError
+from murmura.node.forecast.memory import can_hold, fitting_stages
 from murmura.node.modes import build_mode
 from murmura.node.participation.participation import Participation
 from murmura.node.run.file_places import remember_model_folder
-from murmura.node.run.forecast import can_hold, fitting_stages
 from murmura.node.run.own_files import with_own_files
 from murmura.node.run.start import start_lines
 from murmura.node.security.evidence import EvidenceService

@@ -13,10 +13,10 @@ from typing import Any, Final
 
 import trio
 
+from murmura.node.forecast.memory import fits_gpu
 from murmura.node.host.gpu_memory import measure_free_bytes
 from murmura.node.host.gpus import Gpu, installed_gpus, remedy, torch_build
 from murmura.node.machine.machine import Machine
-from murmura.node.run.forecast import fits_gpu
 from murmura.protocols.gpu_recovery import has_memory_returned, restart_wait_s, restarts_in_a_row
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import duration

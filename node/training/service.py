@@ -25,6 +25,12 @@ from murmura.node.export.options import (
 )
 from murmura.node.files.run_end import RunEnd
 from murmura.node.files.run_files import RunFiles
+from murmura.node.forecast.memory import (
+    check_fits,
+    forecasts,
+    heap_target_bytes,
+    room_for_activations,
+)
 from murmura.node.history.model_card import write_credits
 from murmura.node.host.heap import trim_above
 from murmura.node.host.logs import NO_DISPLAY
@@ -32,12 +38,6 @@ from murmura.node.participation.participation import Participation
 from murmura.node.run.file import check_node_options, options_of, refused_pattern
 from murmura.node.run.file_places import (
     text_from_members,
-)
-from murmura.node.run.forecast import (
-    check_fits,
-    forecasts,
-    heap_target_bytes,
-    room_for_activations,
 )
 from murmura.node.services import Generating
 from murmura.node.stored.discarded import discarded_notice

@@ -113,6 +113,7 @@ class ByteTransformerSpec(ModelSettings):
     ADDED: ClassVar[tuple[str, ...]] = ("link",)
 
     vocabulary = _BYTE_VALUES
+    trained_share = 1.0
 
     kind: Literal["byte-transformer"] = "byte-transformer"
     layers: Annotated[int, Range(1, 1024)] = 3
@@ -162,6 +163,10 @@ class ByteTransformerSpec(ModelSettings):
     def parameters(self) -> int:
         """The approximate parameter count."""
         return self.layers * self.layer_parameters + 2 * self.vocabulary * self.width
+
+    @property
+    def active_parameters(self) -> int:
+        return self.parameters
 
     @property
     def trained_parameters_max(self) -> int:

@@ -9,9 +9,10 @@ from murmura.protocols.collective.recipe import ROUNDS_MIN
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.optimizer import ScheduleSpec
-from murmura.swarm.collective.load import best_method, joining, load, scaling
+from murmura.swarm.collective.defaults import DEFAULT_TABLE
 from murmura.swarm.collective.methods import check_installed
 from murmura.swarm.collective.replica import OUTER, OWN
+from murmura.swarm.collective.timing import best_method, estimate
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.forecast import forecast
@@ -94,10 +95,9 @@ INFO: Final = ModeInfo(
     check_node_options=_check_node_options,
     check_data=check_data,
     forecast=forecast,
-    load=load,
-    joining=joining,
+    default_table=DEFAULT_TABLE,
+    estimate=estimate,
     shares_work=lambda run: bool(run.settings(CollectiveSpec).recipe),
-    scaling=scaling,
     best_method=best_method,
     nodes_to_start=lambda run: run.settings(CollectiveSpec).peers_to_start,
     round_steps_max=lambda run: max(

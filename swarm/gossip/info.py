@@ -6,8 +6,9 @@ from typing import Final
 
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import RunSpec
+from murmura.swarm.gossip.defaults import DEFAULT_TABLE
 from murmura.swarm.gossip.forecast import forecast
-from murmura.swarm.gossip.load import load, scaling
+from murmura.swarm.gossip.timing import estimate, load, scaling
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, UnusedSettings
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.info import DEVICE_METRICS, check_data, check_node_options
@@ -75,9 +76,9 @@ INFO: Final = ModeInfo(
     check_node_options=check_node_options,
     check_data=check_data,
     forecast=forecast,
-    load=load,
+    default_table=DEFAULT_TABLE,
+    estimate=estimate,
     shares_work=lambda run: bool(run.settings(GossipSpec).recipe),
-    scaling=scaling,
     nodes_to_start=lambda run: run.settings(GossipSpec).neighbours_to_start + 1,
     checkpoint_parts=lambda run: (MODEL,),
     check_start="murmura.swarm.gossip.start:check_start",
@@ -85,4 +86,7 @@ INFO: Final = ModeInfo(
         "consensus": "write the mean of this peer's model and its neighbours' newest models",
         **EXPORT_OPTIONS,
     },
+    # For programs that read the earlier hooks from this example.
+    load=load,
+    scaling=scaling,
 )

@@ -12,8 +12,9 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
+from murmura.swarm.pipeline.planning.defaults import DEFAULT_TABLE
 from murmura.swarm.pipeline.planning.forecast import forecast
-from murmura.swarm.pipeline.planning.load import load, stage_costs, step_time
+from murmura.swarm.pipeline.planning.timing import estimate, stage_costs
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_record
 from murmura.swarm.units import Unit
 
@@ -174,8 +175,8 @@ INFO: Final = ModeInfo(
     check_node_options=check_node_options,
     check_data=check_data,
     forecast=forecast,
-    load=load,
-    step_time=step_time,
+    default_table=DEFAULT_TABLE,
+    estimate=estimate,
     part_costs=stage_costs,
     nodes_to_start=nodes_to_start,
     stages=lambda run: pipeline_of(run).stages,

@@ -34,8 +34,8 @@ from murmura.swarm.pipeline.planning.bottleneck import (
     can_recut,
     missing_host,
 )
-from murmura.swarm.pipeline.planning.load import stage_costs
 from murmura.swarm.pipeline.planning.recut import paying_cut
+from murmura.swarm.pipeline.planning.timing import stage_costs
 from murmura.swarm.pipeline.stage.throughput import StepMeter
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
 

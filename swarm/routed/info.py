@@ -6,6 +6,7 @@ from typing import Final
 
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import FORMAT_OPTIONS, Metric, ModeInfo, NodeOptions
+from murmura.swarm.planning.tables import Commented, ModeTable
 from murmura.swarm.routed.stored import authors, removed_experts
 from murmura.swarm.whole_model.forecast import forecast
 from murmura.swarm.whole_model.info import DEVICE_METRICS, check_data
@@ -36,6 +37,10 @@ INFO: Final = ModeInfo(
     check_node_options=_check_node_options,
     check_data=check_data,
     forecast=forecast,
+    default_table=ModeTable(
+        lambda work: {"experts_max": Commented(64, "the most that a node stores")},
+        "each node trains an adapter on its own data, and a router picks one per prompt",
+    ),
     result="murmura.swarm.routed.result:RoutedResult",
     authors=authors,
     access_effects=removed_experts,

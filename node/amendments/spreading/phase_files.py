@@ -14,9 +14,9 @@ from murmura.node.amendments.text import stage_own_text
 from murmura.node.errors import NodeError
 from murmura.node.files.run_end import RunEnd
 from murmura.node.files.transfers import Transfers
+from murmura.node.forecast.memory import check_fits
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.file_places import OWN_TEXT, TEXT
-from murmura.node.run.forecast import check_fits
 from murmura.protocols.amendments.amendment import Phase
 from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.run import ExamplesSpec

@@ -11,8 +11,8 @@ from murmura.node import exit_codes
 from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.cli.options import FiniteRange, json_option, node_options, print_json
 from murmura.node.errors import ConfigError
+from murmura.node.forecast.memory import forecast_lines
 from murmura.node.host.limits import cap_library_threads, processor
-from murmura.node.run.forecast import forecast_lines
 from murmura.protocols.shown import shown
 from murmura.swarm.hosting.threads import load_torch
 from murmura.swarm.system.calls import be_nice
@@ -79,7 +79,7 @@ def command(
         config = node.settings(threads=threads, device=device).config
         return _report(config, seconds or _REPORT_SECONDS, as_json=as_json)
 
-    from murmura.node.run.bench import measure
+    from murmura.node.forecast.bench import measure
     from murmura.node.run.membership import resolve
 
     effective = node.settings(

@@ -54,6 +54,7 @@ def check(*, run_file: str | None, as_json: bool, node: ChosenNode) -> None:
     lines: list[str] = []
     report: dict[str, Any] = {"schema_version": 1, "ok": True}
     if chosen := run_file or loaded.config.run:
+        from murmura.node.forecast.memory import check_fits, forecast_lines, forecast_reports
         from murmura.node.modes import info_of
         from murmura.node.run.file import (
             check_data,
@@ -64,7 +65,6 @@ def check(*, run_file: str | None, as_json: bool, node: ChosenNode) -> None:
             read_run_file,
             warnings_about,
         )
-        from murmura.node.run.forecast import check_fits, forecast_lines, forecast_reports
         from murmura.node.run.outline import with_outline
         from murmura.node.run.start import start_lines
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import click
 
-from murmura.node.cli.commands.plan import Bandwidth
 from murmura.node.cli.grouped import GroupedCommand, GroupedOption
 from murmura.node.cli.options import (
+    Bandwidth,
     FiniteRange,
     LargeCount,
     MemorySizes,
@@ -20,6 +20,7 @@ from murmura.node.create.choices import DEFAULT_TOKENIZER, Choices
 from murmura.node.create.conflicts import ConflictError
 from murmura.node.create.hub import say_on_stderr
 from murmura.protocols.run.traits import Feature, modes_with
+from murmura.swarm.planning.tables import MEMBERS_MAX
 
 
 @click.command(cls=GroupedCommand)
@@ -181,7 +182,7 @@ from murmura.protocols.run.traits import Feature, modes_with
 )
 @click.option(
     "--members",
-    type=click.IntRange(1, 64),
+    type=click.IntRange(1, MEMBERS_MAX),
     metavar="N",
     help="Wait for N members before training. Otherwise a short run can end before they join.",
 )
@@ -224,6 +225,12 @@ from murmura.protocols.run.traits import Feature, modes_with
     help="Key that may amend the run. [default: this machine's; see `murmura owner`]",
 )
 @click.option("--no-owner", is_flag=True, help="Create a run that nobody can amend.")
+@click.option(
+    "--state-dir",
+    metavar="DIR",
+    help="The node's state directory, as passed to `murmura run`. It holds the owner key, and the"
+    " files that are created for the run.",
+)
 def command(*, text: str, **options: Any) -> None:
     """Print a run file for TEXT: a file, directory, glob or Hugging Face Hub dataset.
 

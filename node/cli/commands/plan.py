@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import re
+import statistics
 from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
@@ -12,55 +12,53 @@ import click
 from click.core import ParameterSource
 
 from murmura.node import exit_codes
-from murmura.node.cli.options import FiniteRange, LargeCount, MemorySize, json_option, print_json
+from murmura.node.cli.options import (
+    Bandwidth,
+    FiniteRange,
+    LargeCount,
+    MemorySize,
+    MemorySizes,
+    Speeds,
+    json_option,
+    print_json,
+)
 from murmura.node.errors import ConfigError
-from murmura.node.run.equivalents import caveats
-from murmura.node.run.forecast import Machine
-from murmura.node.run.plan import Plan, recommended
+from murmura.node.forecast.comparison import Planned, best_plan, plans
+from murmura.node.forecast.equivalents import caveats
+from murmura.node.forecast.hardware import (
+    FlopRate,
+    SampleRate,
+    expected_members,
+)
+from murmura.node.forecast.memory import Memory
+from murmura.node.modes import info_of
 from murmura.protocols.run.traits import Feature, traits_of
-from murmura.protocols.shown import duration, shown
+from murmura.protocols.shown import counted, duration, shown
+from murmura.swarm.planning.estimates import ASSUMED_UPLOAD_BYTES_S
 
 if TYPE_CHECKING:
-    from murmura.node.run.planning import Planned
     from murmura.protocols.run import RunSpec
 
-_MBIT: Final = re.compile(r"(\d+(?:\.\d+)?) *(?:([kmg])(?:bit(?:/s)?|(?-i:bps)))?", re.IGNORECASE)
-_SIZES: Final = {"k": 1e3, "m": 1e6, "g": 1e9}
 _BENCHMARK_OPTIONS: Final = ("threads", "device", "data", "seconds")
-_CLEARLY: Final = 1.25
-"""Speedups that differ by a smaller factor are within the error of their forecasts."""
 _UNLIMITED_BYTES: Final = 1 << 62
-
-
-class Bandwidth(click.ParamType[float]):
-    """Converts `20`, `20Mbit`, `20Mbps` or `1 Gbit/s` to bytes per second."""
-
-    name = "mbit/s"
-
-    def convert(
-        self, value: object, param: click.Parameter | None, ctx: click.Context | None
-    ) -> float:
-        if isinstance(value, float):
-            return value
-        found = _MBIT.fullmatch(str(value).strip())
-        if found is None or not float(found.group(1)):
-            self.fail(f"{value!r} is not a bandwidth such as 20Mbit", param, ctx)
-        return float(found.group(1)) * _SIZES[(found.group(2) or "m").lower()] / 8
 
 
 @click.command()
 @click.argument("run_file", type=click.Path(dir_okay=False, exists=True))
 @click.option(
     "--nodes",
+    "--members",
+    "--expect",
+    "nodes",
     default=8,
     type=click.IntRange(1, 10_000),
     metavar="N",
     show_default=True,
-    help="Number of nodes. The default is larger if the run expects more.",
+    help="Number of nodes. The default is larger if the run expects more, and follows a list of speeds or sizes.",
 )
 @click.option(
     "--upload",
-    default="20Mbit",
+    default=f"{ASSUMED_UPLOAD_BYTES_S * 8 / 1e6:g}Mbit",
     type=Bandwidth(),
     show_default=True,
     help="Upload bandwidth per node.",
@@ -72,10 +70,18 @@ class Bandwidth(click.ParamType[float]):
     help="One node's training speed with the whole model, e.g. 10k. Replaces the benchmark.",
 )
 @click.option(
+    "--tflops",
+    type=Speeds(),
+    metavar="N[,...]",
+    help="Sustained TFLOP/s of each node, e.g. 30, or one speed for each stage of a pipeline."
+    " Replaces the benchmark.",
+)
+@click.option(
     "--memory",
-    type=MemorySize(),
-    metavar="SIZE",
-    help="Check that the run fits in this much host memory per node, e.g. 64GB.",
+    type=MemorySizes(),
+    metavar="SIZE[,...]",
+    help="Check that the run fits in this much host memory per node, e.g. 64GB, or in one size"
+    " for each stage of a pipeline.",
 )
 @click.option(
     "--gpu-memory",
@@ -110,7 +116,8 @@ def command(
     nodes: int,
     upload: float,
     tokens_per_second: int | None,
-    memory: int | None,
+    tflops: tuple[float, ...] | None,
+    memory: tuple[int, ...] | None,
     gpu_memory: int | None,
     threads: int | None,
     device: str | None,
@@ -120,63 +127,84 @@ def command(
 ) -> int:
     """Estimate the time, memory and traffic of RUN_FILE in each mode that supports it.
 
-    Benchmarks this machine, or plans for others from --tokens-per-second without reading the model
-    or the data. Assumes that all nodes are equally fast and always online. Reports whether one
-    machine would be faster. If the peers share the run's work, also forecasts 1, 2, 4, ...
-    machines, and where more stop helping.
+    Benchmarks this machine, or plans for others from --tflops or --tokens-per-second without reading
+    the model or the data. Assumes that all nodes are always online. Reports whether one machine
+    would be faster. If the peers share the run's work, also forecasts 1, 2, 4, ... machines, and
+    where more stop helping.
     """
     from murmura.node.history.contributions import unit_of
     from murmura.node.host.config import load
     from murmura.node.run.file import read_run_file
-    from murmura.node.run.planning import plans
 
-    if tokens_per_second:
-        _refuse_benchmark_options()
+    if tflops and tokens_per_second:
+        raise click.UsageError("pass only one of --tflops and --tokens-per-second")
+    if tflops or tokens_per_second:
+        _refuse_benchmark_options("--tflops" if tflops else "--tokens-per-second")
     wanted = {"threads": threads, "device": device, "data": data}
     config = load({key: value for key, value in wanted.items() if value}).config
     run = read_run_file(Path(run_file))
+    listed = _listed_machines(run, {"--tflops": len(tflops or ()), "--memory": len(memory or ())})
     if click.get_current_context().get_parameter_source("nodes") is ParameterSource.DEFAULT:
-        nodes = max(nodes, getattr(run.table, "expected_peers", 0))
+        nodes = expected_members(run, listed or nodes)
     unit = unit_of(run)
     sample_tokens = unit.per_sample if unit.name == "tokens" else None
-    speed = _samples_per_second(tokens_per_second, sample_tokens) if tokens_per_second else None
-    stated = Machine(memory or _UNLIMITED_BYTES, gpu_memory or 0) if memory or gpu_memory else None
+    compute, one = _stated_speed(tflops, tokens_per_second, sample_tokens)
+    host_sizes = memory or ((_UNLIMITED_BYTES,) if gpu_memory else ())
     planned = plans(
         run,
         config,
         nodes=nodes,
         upload_bytes_s=upload,
         seconds=seconds,
-        samples_per_second=speed,
-        memory=stated,
+        compute=compute,
+        memory=tuple(Memory(size, gpu_memory or 0) for size in host_sizes),
     )
     if as_json:
         head = {"schema_version": 1, "run": run.name, "nodes": nodes}
-        best = _best(planned, run)
+        best = best_plan(planned, run)
         tail = {"tokens_per_sample": sample_tokens, "recommended_mode": best.mode if best else None}
         print_json(head | asdict(planned) | tail)
         return exit_codes.OK
-    one = f"one machine at {tokens_per_second:,} tokens/s" if speed else "this machine alone"
     click.echo(f"{one}, with the whole model: {planned.alone_samples_per_second:,.1f} samples/s")
     for line in _lines(planned, run, nodes, upload):
         click.echo(shown(line))
     return exit_codes.OK
 
 
-def _refuse_benchmark_options() -> None:
+def _refuse_benchmark_options(speed_flag: str) -> None:
     source = click.get_current_context().get_parameter_source
     for name in _BENCHMARK_OPTIONS:
         if source(name) is ParameterSource.COMMANDLINE:
-            raise click.UsageError(f"--tokens-per-second replaces the benchmark: omit --{name}")
+            raise click.UsageError(f"{speed_flag} replaces the benchmark: omit --{name}")
 
 
-def _samples_per_second(tokens_per_second: int, sample_tokens: float | None) -> float:
+def _listed_machines(run: RunSpec, counts: dict[str, int]) -> int:
+    """Return how many machines the flags describe one by one, or 0 if all are alike."""
+    stages = info_of(run.mode).stages(run)
+    for flag, count in counts.items():
+        if count > 1 and count != stages:
+            raise click.UsageError(
+                f"{flag} takes one value, or one for each stage of a pipeline;"
+                f" this run has {counted(stages, 'stage') if stages else 'no stages'}"
+            )
+    return stages if max(counts.values()) > 1 else 0
+
+
+def _stated_speed(
+    tflops: tuple[float, ...] | None, tokens_per_second: int | None, sample_tokens: float | None
+) -> tuple[FlopRate | SampleRate | None, str]:
+    """Return the speed that replaces the benchmark, if any, and the words for one such machine."""
+    if tflops:
+        return FlopRate.stated(tflops), f"one machine at {statistics.fmean(tflops):g} TFLOP/s"
+    if not tokens_per_second:
+        return None, "this machine alone"
     if not sample_tokens:
         raise ConfigError(
             "this run's samples are not tokens",
             "omit --tokens-per-second to benchmark this machine",
         )
-    return tokens_per_second / sample_tokens
+    rate = SampleRate(tokens_per_second / sample_tokens)
+    return rate, f"one machine at {tokens_per_second:,} tokens/s"
 
 
 def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterator[str]:
@@ -188,7 +216,7 @@ def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterato
         speedup = "?" if row.speedup is None else f"{row.speedup:.1f}x"
         yield (
             f"{row.mode:<12}{row.samples_per_second:>12,.1f}{row.times_one_machine:>10.1f}x{speedup:>9}"
-            f"{duration(row.seconds):>16}{memory:>11}{row.sent_bytes_per_day / 1e9:>10,.1f} GB"
+            f"{duration(row.seconds):>16} {memory:>10}{row.sent_bytes_per_day / 1e9:>10,.1f} GB"
         )
     yield "Speedup is relative to one machine's time to the same loss."
     yield "Memory is a node's peak, host and GPU together. With less free memory, it uses less."
@@ -204,7 +232,8 @@ def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterato
             yield f"The machines compute {row.utilization:.0%} of the time, limited by {row.limit}."
         if row.least_memory:
             verdict = "fits" if row.fits else "does not fit"
-            yield f"In {row.mode} mode, the run {verdict}: a node needs at least {row.least_memory}."
+            part = "the largest stage" if row.mode == "pipeline" else "a node"
+            yield f"In {row.mode} mode, the run {verdict}: {part} needs at least {row.least_memory}."
         if row.fits is False and row.mode == run.mode:
             yield "`murmura new PATH --memory SIZE` chooses settings that fit."
         if row.join_seconds is not None and row.mode == run.mode and not planned.scaling:
@@ -216,18 +245,10 @@ def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterato
         yield from _scaling_lines(planned)
 
 
-def _best(planned: Planned, run: RunSpec) -> Plan | None:
-    fitting = [row for row in planned.plans if row.fits is not False]
-    best = recommended(fitting)
-    if best and planned.scaling and (own := fitting[0]).mode == run.mode:
-        return best if own.gain <= 1 or best.gain >= _CLEARLY * own.gain else own
-    return best
-
-
 def _recommendation(planned: Planned, run: RunSpec) -> Iterator[str]:
     if all(row.fits is False for row in planned.plans):
         return
-    best = _best(planned, run)
+    best = best_plan(planned, run)
     if best is None:
         yield "One machine alone would be faster than all of them together, if it can hold the model."
         return

@@ -280,8 +280,8 @@ def _checked(
     """Read the run file, if there is one, and check the settings against it. Raises NodeError."""
     if not effective.config.run:
         return effective, None
+    from murmura.node.forecast.memory import check_fits
     from murmura.node.run.file import check_node_options, known_here, options_of, read_run_file
-    from murmura.node.run.forecast import check_fits
     from murmura.node.run.own_files import reading_options
     from murmura.node.team.entering import is_team_run
 

@@ -22,7 +22,7 @@ RECORDED = Path(__file__).with_name("run_ids.txt")
 _MACHINE = {
     "murmura.node.host.container.usable_cores": 4,
     "murmura.node.host.container._folders": (),
-    "murmura.node.run.forecast.total_memory_bytes": 16 << 30,
+    "murmura.node.forecast.memory.total_memory_bytes": 16 << 30,
     "secrets.token_hex": "c0ffee",
 }
 _TEMPLATE = (

@@ -20,9 +20,10 @@ from murmura.node.create.byte_model import (
 from murmura.node.create.choices import Choices
 from murmura.node.create.drafting import draft_run
 from murmura.node.create.kept import kept_run_file
-from murmura.node.create.length import AUTOMATIC, FLOPS_PER_CORE, HOURS
+from murmura.node.create.length import AUTOMATIC, HOURS
 from murmura.node.create.run_file import name_of
 from murmura.node.errors import ConfigError
+from murmura.node.forecast.hardware import FLOPS_PER_CORE
 from murmura.protocols.run import ByteTransformerSpec, run_from_plain
 from tests.node.create.findings import findings
 

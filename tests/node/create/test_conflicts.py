@@ -8,7 +8,7 @@ from murmura.node.cli.commands.new import command
 from murmura.node.cli.entry import run as cli
 from murmura.node.create.choices import Choices
 from murmura.node.create.conflicts import refuse_conflicts
-from murmura.node.create.mode_tables import MODE_TABLES
+from murmura.node.modes import MODES
 from murmura.protocols.run.tables import TABLES
 from murmura.protocols.run.traits import Feature, modes_with, traits_of
 
@@ -24,7 +24,9 @@ def test_the_options_are_the_fields_of_choices():
 
 
 def test_there_is_a_table_for_each_mode_that_declares_one():
-    assert set(MODE_TABLES) == set(modes_with(Feature.NEW))
+    assert {mode for mode, info in MODES.items() if info.default_table} == set(
+        modes_with(Feature.NEW)
+    )
 
 
 @pytest.mark.parametrize(

@@ -12,9 +12,9 @@ from murmura.node.create.choices import Choices
 from murmura.node.create.drafting import draft_run
 from murmura.node.create.fitting import Fitter, Setup
 from murmura.node.errors import ConfigError
+from murmura.node.forecast import memory
+from murmura.node.forecast.memory import Memory, check_fits, fitting_stages
 from murmura.node.host.config import NodeConfig
-from murmura.node.run import forecast
-from murmura.node.run.forecast import Machine, check_fits, fitting_stages
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.models.footprint import Activations, Savings, whole
@@ -42,7 +42,7 @@ def run_of(setup):
 
 
 def choose(*sizes, pretrained=True, say=lambda _: None, **wanted):
-    machines = [Machine(int(size * GB)) for size in sizes]
+    machines = [Memory(int(size * GB)) for size in sizes]
     return Fitter(run_of, machines, pretrained).choose(Setup(**wanted), say)
 
 
@@ -82,11 +82,11 @@ def test_unequal_machines_get_unequal_stages():
 
 def test_the_host_and_the_gpu_have_separate_budgets(monkeypatch):
     run = run_of(Setup())
-    monkeypatch.setattr(forecast, "gpu_memory_bytes", lambda _: 40 * GB)
+    monkeypatch.setattr(memory, "gpu_memory_bytes", lambda _: 40 * GB)
     assert "on the GPU" in check_fits(run, NodeConfig(), spare_bytes=32 * GB)
     with pytest.raises(ConfigError):
         check_fits(run, NodeConfig(), spare_bytes=8 * GB)
-    monkeypatch.setattr(forecast, "gpu_memory_bytes", lambda _: 8 * GB)
+    monkeypatch.setattr(memory, "gpu_memory_bytes", lambda _: 8 * GB)
     with pytest.raises(ConfigError) as caught:
         check_fits(run, NodeConfig(), spare_bytes=128 * GB)
     assert "--device cpu" in caught.value.hint
@@ -122,11 +122,11 @@ def test_any_text_gives_sizes_or_a_usage_error(text):
 
 @pytest.mark.parametrize("devices", ["cpu,cpu,cpu", "cuda:0,cuda:1,cuda:2"])
 def test_each_further_device_takes_host_memory(monkeypatch, devices):
-    monkeypatch.setattr(forecast, "gpu_memory_bytes", lambda name: 40 * GB * ("cuda" in name))
+    monkeypatch.setattr(memory, "gpu_memory_bytes", lambda name: 40 * GB * ("cuda" in name))
     run, several = run_of(Setup()), NodeConfig(device=devices)
-    (part,) = forecast.forecasts(run)
+    (part,) = memory.forecasts(run)
     one, three = (
-        forecast.least_need(run, part, forecast._machine(config))
+        memory.least_need(run, part, memory._local_memory(config))
         for config in (NodeConfig(device=devices.partition(",")[0]), several)
     )
     assert three.gpu_bytes == one.gpu_bytes

@@ -9,12 +9,15 @@ import pytest
 
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.cli.entry import run as cli
+from murmura.node.create.choices import Choices
+from murmura.node.create.drafting import draft_run
 from murmura.node.create.length import Length
-from murmura.node.run import planning
-from murmura.node.run.plan import fit_machine
+from murmura.node.forecast import measuring
+from murmura.node.forecast.hardware import SampleRate
 from murmura.protocols.run import run_from_plain
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.measuring import Measured
+from tests.node.create.findings import findings
 from tests.swarm.data.corpus.runs import new
 
 
@@ -56,7 +59,8 @@ def test_a_file_states_its_length_once(text, key):
 
 @pytest.mark.parametrize("small", [(2, 0.1), (2, 4.0), (2, 100.0), (8, 7.0)])
 def test_noisy_measurements_give_a_usable_cost(small):
-    machine = fit_machine(small, (8, 8.0), 1e6)
+    rate = SampleRate(8.0, overhead_share=measuring.overhead_share(small, (8, 8.0)))
+    machine = rate.speed(draft_run(Choices(name="t", batch=8), findings()).run(), 1e6)
     assert machine.sample_s > 0 <= machine.overhead_s
     assert machine.overhead_s + 8 * machine.sample_s == pytest.approx(1.0)
 
@@ -73,8 +77,8 @@ def test_the_forecast_says_how_many_machines_help(
             "whole model", 500 * run.training.batch / (1 + run.training.batch), "samples/s"
         )
 
-    monkeypatch.setattr(planning, "measure_mode", measure)
-    monkeypatch.setattr(planning, "cap_library_threads", lambda threads: None)
+    monkeypatch.setattr(measuring, "measure_mode", measure)
+    monkeypatch.setattr(measuring, "cap_library_threads", lambda threads: None)
     (tmp_path / "run.toml").write_text(run_file_for(text, tokens=tokens))
     command = ["plan", str(tmp_path / "run.toml"), "--nodes", str(nodes)]
     assert cli(command) == 0

@@ -6,8 +6,8 @@ import pytest
 
 from murmura.node.create.choices import Choices
 from murmura.node.create.drafting import draft_run
+from murmura.node.create.link import with_method
 from murmura.node.create.members import efficiency_advice, sized_for_members
-from murmura.node.create.method import with_method
 from murmura.protocols.run import HuggingFaceSpec
 from tests.node.create.findings import findings
 

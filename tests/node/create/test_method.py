@@ -6,11 +6,12 @@ from benchmarks.scaling.runs import new_file, parsed
 from murmura.node.create.choices import Choices
 from murmura.node.create.run_file import create_run_file
 from murmura.node.errors import ConfigError
-from murmura.node.run import planning
+from murmura.node.forecast import comparison, measuring
 from murmura.node.run.file import check_node_options
-from murmura.swarm.collective.load import best_method, round_bytes
 from murmura.swarm.collective.methods import method_named
-from murmura.swarm.mode_info import Machine, NodeOptions
+from murmura.swarm.collective.timing import best_method, round_bytes
+from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.planning.estimates import MemberSpeed
 from murmura.swarm.whole_model.forecast import trained_numbers
 from tests.attacks.small_run import small_run, write_text
 
@@ -36,13 +37,13 @@ def test_the_warning_names_why_sharing_does_not_pay(tmp_path, monkeypatch, token
 
 def test_plan_suggests_the_method_that_new_chooses(tmp_path, monkeypatch):
     run = parsed(new_file(write_text(tmp_path / "t.txt"), {}, tokens=50_000_000))
-    monkeypatch.setattr(planning, "measure_mode", lambda *_: [SimpleNamespace(value=20.0)])
-    monkeypatch.setattr(planning, "in_other_modes", lambda run, nodes: [run])
-    monkeypatch.setattr(planning, "cap_library_threads", lambda _: None)
+    monkeypatch.setattr(measuring, "measure_mode", lambda *_: [SimpleNamespace(value=20.0)])
+    monkeypatch.setattr(comparison, "in_other_modes", lambda run, nodes: [run])
+    monkeypatch.setattr(measuring, "cap_library_threads", lambda _: None)
     config, suggested = SimpleNamespace(compute_threads=1), []
     for upload in (1e4 * 1.3**power for power in range(30)):
-        planned = planning.plans(run, config, nodes=4, upload_bytes_s=upload, seconds=0)
-        best = best_method(run, 4, Machine(1 / 20, 0.0, upload))
+        planned = comparison.plans(run, config, nodes=4, upload_bytes_s=upload, seconds=0)
+        best = best_method(run, 4, MemberSpeed(1 / 20, 0.0, upload))
         if best.forecast.active_nodes > 1:
             assert (planned.better_method or "diloco") == best.name
             suggested.append(planned.better_method)

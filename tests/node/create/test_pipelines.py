@@ -10,11 +10,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from murmura.node.cli.options import Speeds
-from murmura.node.create.activations import with_activations
 from murmura.node.create.choices import Choices
 from murmura.node.create.drafting import draft_run
 from murmura.node.create.fitting import Fitter, Setup
-from murmura.node.run.forecast import Machine
+from murmura.node.create.link import with_activations
+from murmura.node.forecast.memory import Memory
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.models.cut import cost_of, cut_for, layers_for_speed
@@ -62,7 +62,7 @@ def test_a_faster_machine_gets_more_layers_as_far_as_its_memory_allows():
         return draft.with_keys("pipeline", {"layers": setup.layers or None}).run()
 
     def layers(*gigabytes):
-        machines = [Machine(size << 30) for size in gigabytes]
+        machines = [Memory(size << 30) for size in gigabytes]
         fitter = Fitter(run_of, machines, pretrained=True, speeds=(2, 1, 1))
         return fitter.choose(Setup(rank=16, base_bits=4, stages=3), print).layers
 

@@ -10,12 +10,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from trio.testing import MockClock
 
+from murmura.node.forecast.traffic import expected_traffic
 from murmura.node.host import other_programs
 from murmura.node.host.config import NodeConfig
 from murmura.node.lifecycle import pausing
 from murmura.node.lifecycle.allowance import Allowance
 from murmura.node.lifecycle.state import NodeLifecycle
-from murmura.node.monitoring.traffic import expected_traffic
 from murmura.protocols.pausing import Facts, Pausing
 from murmura.protocols.run import run_from_plain
 from murmura.swarm.calls import CALL_FAILURES, Rates
@@ -166,7 +166,7 @@ def test_a_node_without_allowance_left_serves_no_files(tmp_path):
 
 @pytest.mark.parametrize("mode", ["collective", "gossip", "pipeline", "moe"])
 def test_the_expected_traffic_respects_the_link_and_the_allowance(mode):
-    run = run_from_plain(PLAIN | {"mode": mode})
+    run = run_from_plain(PLAIN | {"mode": mode, "training": {"steps": 10**6}})
     config = NodeConfig(device="cpu", threads=8, upload_mbit_s=1.0, traffic_gb_month=0.001)
     text = expected_traffic(run, config)
     _, size, unit, *_ = text.split()
@@ -176,7 +176,10 @@ def test_the_expected_traffic_respects_the_link_and_the_allowance(mode):
 
 
 def test_a_forecast_of_standby_does_not_promise_a_megabyte_per_day():
-    run = run_from_plain(PLAIN | {"mode": "collective", "collective": {"recipe": "pretraining"}})
+    days = {"model": {"width": 8192}, "training": {"steps": 5000, "batch": 32}}
+    run = run_from_plain(
+        PLAIN | days | {"mode": "collective", "collective": {"recipe": "pretraining"}}
+    )
     text = expected_traffic(run, NodeConfig(device="cpu", threads=64, upload_mbit_s=0.1))
     assert "on standby; up to 2.2 GB per day" in text
 

@@ -15,9 +15,9 @@ from murmura.node import exit_codes
 from murmura.node.cli.commands import bench
 from murmura.node.cli.entry import run as cli
 from murmura.node.errors import ConfigError
+from murmura.node.forecast.memory import Memory
 from murmura.node.report import random_run
 from murmura.node.report.random_run import Size, fitting_run
-from murmura.node.run.forecast import Machine
 from murmura.swarm.learner.task import TextTask
 from tests.node.processes import murmura
 
@@ -95,12 +95,12 @@ def test_bad_flags_are_refused(tiny, flags):
     [(64, 0, 256), (64, 2, 256), (64, 8, 512), (64, 24, 1024), (6, 24, 512)],
 )
 def test_the_model_is_sized_to_the_device(tmp_path, host, gpu, width):
-    assert fitting_run(tmp_path, Machine(host * GB, gpu * GB)).model.width == width
+    assert fitting_run(tmp_path, Memory(host * GB, gpu * GB)).model.width == width
 
 
 def test_too_little_memory_is_explained(tmp_path):
     with pytest.raises(ConfigError, match="too little memory is free"):
-        fitting_run(tmp_path, Machine(GB // 2))
+        fitting_run(tmp_path, Memory(GB // 2))
 
 
 @pytest.mark.process

@@ -7,6 +7,7 @@ import pytest
 from murmura.node.modes import info_of
 from murmura.protocols.run.training import RehearsalSpec
 from murmura.swarm.data.corpus.samplers import count_targets
+from murmura.swarm.pipeline.planning.timing import load
 from murmura.swarm.pipeline.transfer.shapes import has_length
 from murmura.swarm.rehearsal.layout import Layout
 from murmura.swarm.rehearsal.rows import conversations, rehearsed_rows, turn_at
@@ -58,4 +59,4 @@ def test_the_forecasts_of_a_pipeline_include_the_base_model(run_with):
     for ours, other in zip(info.forecast(run), info.forecast(plain), strict=True):
         assert ours.device_bytes == other.device_bytes + 2 * ours.parameters
         assert ours.activation_bytes_min > other.activation_bytes_min
-    assert info.load(run, 3).sent_bytes > 1.3 * info.load(plain, 3).sent_bytes
+    assert load(run, 3).sent_bytes > 1.3 * load(plain, 3).sent_bytes

@@ -1,4 +1,4 @@
-"""The traffic and duration of a step with remote experts, for `murmura plan`. Does not import torch.
+"""The traffic and duration of a step with remote experts. Does not import torch.
 
 Every node trains and hosts an equal share of the experts, and the routing is balanced.
 """
@@ -14,9 +14,16 @@ from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.gossip.trust import probe_rows, tested_models, tested_steps
 from murmura.protocols.moe.settings import MoeSpec, sizes_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.gossip.load import Pace
-from murmura.swarm.mode_info import StepLoad, StepTime
+from murmura.swarm.gossip.timing import Pace
 from murmura.swarm.models.footprint import optimizer_vectors
+from murmura.swarm.planning.estimates import (
+    ASSUMED_ROUND_TRIP_S,
+    Estimate,
+    MemberSpeed,
+    StepLoad,
+    StepTime,
+)
+from murmura.swarm.planning.sample_cost import work_tokens
 
 _VALUE_BYTES: Final = {"int8": 1.0625, "bfloat16": 2.0}
 _TRANSFERS: Final = 5
@@ -25,9 +32,14 @@ _FORWARD_TRANSFERS: Final = 2
 _LOCAL_BYTES_S: Final = 1e9 / 8
 """A link of this speed is taken to be a local network."""
 _LOCAL_ROUND_TRIP_S: Final = 0.001
-_ROUND_TRIP_S: Final = 0.05
 _BACKUP_SHARE_MAX: Final = 0.5
 """Backups that do not fit share the link with the calls, and become less frequent."""
+
+
+def estimate(run: RunSpec, nodes: int, speed: MemberSpeed) -> Estimate:
+    """Estimate a run with remote experts on this many members."""
+    step = step_time(run, nodes, speed.part_rates, speed.upload_bytes_s)
+    return Estimate.of_steps(run, nodes, speed, load(run, nodes), step)
 
 
 def load(run: RunSpec, nodes: int) -> StepLoad:
@@ -49,7 +61,7 @@ def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: 
     interval = pace.interval(compute_s + calls_s, free_bytes_s)
     pushed = pace.push_bytes / interval + pace.once_bytes / pace.local_steps
     link_s = calls_s + pushed / free_bytes_s
-    round_trip_s = _LOCAL_ROUND_TRIP_S if upload_bytes_s >= _LOCAL_BYTES_S else _ROUND_TRIP_S
+    round_trip_s = _LOCAL_ROUND_TRIP_S if upload_bytes_s >= _LOCAL_BYTES_S else ASSUMED_ROUND_TRIP_S
     latency_s = 2 * model.layers * round_trip_s if nodes > 1 else 0.0
     in_flight = min(spec.microbatches, pace.local_batch) if model.has_tokenizer else 1
     path_s = (compute_s + calls_s) / in_flight + latency_s
@@ -70,7 +82,7 @@ def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: 
 
 def sample_rate(run: RunSpec, rows_per_s: float) -> float:
     """Extrapolate from one expert's speed to the whole model's, by their parameters."""
-    rows = _sample_tokens(run) * sizes_of(run).layers * run.settings(MoeSpec).k
+    rows = work_tokens(run, staged=False) * sizes_of(run).layers * run.settings(MoeSpec).k
     return rows_per_s / rows * _expert_share(run)
 
 
@@ -78,12 +90,6 @@ def _pace(run: RunSpec, nodes: int) -> Pace:
     spec = run.settings(MoeSpec)
     trunk = trunk_parameters(sizes_of(run), spec)
     return Pace(run=run, spec=spec.averaging(), parameters=trunk, nodes=nodes)
-
-
-def _sample_tokens(run: RunSpec) -> float:
-    tokens = (run.has_examples and run.data.example_tokens) or run.model.context
-    rehearsal = run.training.rehearsal
-    return tokens + (rehearsal.work_tokens(staged=False) if rehearsal else 0)
 
 
 def _expert_share(run: RunSpec) -> float:
@@ -107,7 +113,7 @@ def _call_bytes(pace: Pace) -> float:
     else:
         challengers = spec.compete_share * spec.compete_challengers * (spec.router == "compete")
         value_bytes = (spec.k + challengers) * DTYPE_BYTES[model.dtype]
-    values = _sample_tokens(pace.run) * model.layers * model.width
+    values = work_tokens(pace.run, staged=False) * model.layers * model.width
     scored = _scored_samples(pace) / pace.local_steps
     transfers = _TRANSFERS * pace.local_batch + _FORWARD_TRANSFERS * scored
     return transfers * values * value_bytes * (1 - 1 / pace.nodes)

@@ -18,7 +18,13 @@ from murmura.protocols.collective.recipe import (
 from murmura.protocols.collective.settings import CollectiveSpec, budget_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.collective.host_work import blocking_seconds, codec_seconds, join_seconds
-from murmura.swarm.mode_info import Machine, MethodChoice, Scaling, StepLoad
+from murmura.swarm.planning.estimates import (
+    Estimate,
+    MemberSpeed,
+    MethodChoice,
+    Scaling,
+    StepLoad,
+)
 from murmura.swarm.whole_model.forecast import trained_numbers
 
 _BYTES_PER_PARAMETER: Final = {
@@ -37,6 +43,16 @@ _GATHER_S: Final = 1.0
 """A group forms as soon as all have arrived, so equal machines never wait for a longer timeout."""
 
 
+def estimate(run: RunSpec, nodes: int, speed: MemberSpeed) -> Estimate:
+    """Estimate a collective run on this many members."""
+    if run.settings(CollectiveSpec).recipe:
+        return Estimate.of_shared_work(scaling(run, nodes, speed))
+    step = load(run, nodes)
+    found = Estimate.of_steps(run, nodes, speed, step)
+    step_s = step.samples / found.samples_per_second
+    return replace(found, join_seconds=joining(run, nodes, step_s, speed.upload_bytes_s))
+
+
 def round_bytes(run: RunSpec, nodes: int) -> float:
     """Return what each node uploads to average the whole model once."""
     spec = run.settings(CollectiveSpec)
@@ -47,7 +63,7 @@ def round_bytes(run: RunSpec, nodes: int) -> float:
 
 
 def link_seconds(run: RunSpec, nodes: int, upload_bytes_s: float, latency_s: float = 0.05) -> float:
-    """Return how long that takes on links with this one-way latency."""
+    """Return how long one average takes on links with this one-way latency."""
     hops = _ROUND_HOPS if nodes > 1 else 0
     return round_bytes(run, nodes) / upload_bytes_s + hops * latency_s
 
@@ -73,7 +89,7 @@ def joining(run: RunSpec, nodes: int, step_s: float, upload_bytes_s: float) -> f
 
 
 def _join_seconds(run: RunSpec, nodes: int, round_s: float, upload_bytes_s: float) -> float | None:
-    """The members serve it with the bandwidth that their rounds leave. Its own link is no limit."""
+    """Members serve a joining node with the bandwidth that their rounds leave. Its own link is no limit."""
     spec = run.settings(CollectiveSpec)
     if spec.traits.gathers:
         mean_bytes = float(spec.local_steps * nodes)
@@ -85,7 +101,7 @@ def _join_seconds(run: RunSpec, nodes: int, round_s: float, upload_bytes_s: floa
     return join_seconds(run, mean_bytes=mean_bytes, round_s=round_s, download_bytes_s=spare_bytes_s)
 
 
-def scaling(run: RunSpec, nodes: int, machine: Machine) -> Scaling:
+def scaling(run: RunSpec, nodes: int, machine: MemberSpeed) -> Scaling:
     """Forecast a run that has a recipe, with the setup that its members would choose."""
     budget = budget_of(run)
     cost = Cost(machine.sample_s, machine.overhead_s)
@@ -125,7 +141,7 @@ def _stretched(budget: Budget, setup: Setup, host_s: float) -> Setup:
     return replace(setup, targets=(factor * target,), compute_s=seconds, round_s=seconds)
 
 
-def best_method(run: RunSpec, nodes: int, machine: Machine) -> MethodChoice:
+def best_method(run: RunSpec, nodes: int, machine: MemberSpeed) -> MethodChoice:
     """Return the built-in outer method that reaches a given loss soonest.
 
     If the link is too slow to share the run with the default, return the one that sends least.

@@ -8,10 +8,12 @@ from typing import Any
 import click
 import pytest
 
-from murmura.node.cli.commands.plan import Bandwidth
-from murmura.node.run.plan import in_other_modes, plan, recommended
+from murmura.node.cli.options import Bandwidth
+from murmura.node.forecast.comparison import recommended
+from murmura.node.forecast.equivalents import in_other_modes
 from murmura.protocols.run import RunSpec, run_from_plain
 from murmura.swarm.collective import host_work
+from tests.node.forecast.plans import plan
 
 UPLOAD = 2.5e6
 TEXT: dict[str, Any] = {"kind": "text", "pattern": "letters", "sha256": "0" * 64}

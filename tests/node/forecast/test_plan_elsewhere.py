@@ -12,13 +12,13 @@ import pytest
 
 from murmura.node import exit_codes
 from murmura.node.cli.entry import run as cli
-from murmura.node.run import bench, planning
+from murmura.node.forecast import bench, measuring
 from murmura.node.run.file import read_run_file
-from murmura.node.run.plan import plan
 from murmura.swarm.collective import host_work
-from murmura.swarm.collective.load import scaling
+from murmura.swarm.collective.timing import scaling
 from murmura.swarm.measuring import Measured
-from murmura.swarm.mode_info import Machine
+from murmura.swarm.planning.estimates import MemberSpeed
+from tests.node.forecast.plans import plan
 from tests.patience import PATIENCE_S
 
 HASH = "0" * 64
@@ -58,7 +58,7 @@ tokens = 160000000000
 def _nothing_is_built(monkeypatch, tmp_path):
     monkeypatch.setattr(bench, "load_torch", lambda threads: pytest.fail("the benchmark started"))
     monkeypatch.setattr(bench, "be_nice", lambda nice: None)
-    monkeypatch.setattr(planning, "cap_library_threads", lambda threads: None)
+    monkeypatch.setattr(measuring, "cap_library_threads", lambda threads: None)
     monkeypatch.setenv("MURMURA_MEMORY_MAX_MB", "4096")
     monkeypatch.setenv("MURMURA_DEVICE", "cpu")
 
@@ -148,7 +148,7 @@ def test_a_pipeline_is_planned_although_the_whole_model_does_not_fit(planned, mo
             return [Measured("stage", 3.0, "samples/s")] * 3
         return bench.measure_mode(run, config, seconds)
 
-    monkeypatch.setattr(planning, "measure_mode", measure)
+    monkeypatch.setattr(measuring, "measure_mode", measure)
     found = planned(table="[pipeline]\nstages = 3", mode="pipeline")
     assert [row["mode"] for row in found["plans"]] == ["pipeline"]
     assert [why.split(": ")[1] for why in found["impossible"]] == [
@@ -193,7 +193,7 @@ def test_host_work_limits_a_fixed_run_on_any_link(tmp_path, nodes, overlap, roun
 
 
 def test_host_work_lengthens_a_shared_run(tmp_path, monkeypatch):
-    run, machine = read_run_file(write_run(tmp_path)), Machine(0.05, 0.0, 1e18)
+    run, machine = read_run_file(write_run(tmp_path)), MemberSpeed(0.05, 0.0, 1e18)
     found = scaling(run, 4, machine)
     assert found.samples_per_second == pytest.approx(4 * 20 * found.utilization)
     assert found.round_seconds > 88 + 40

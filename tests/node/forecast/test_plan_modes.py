@@ -6,15 +6,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from murmura.moe.load import load
+from murmura.moe.timing import load
 from murmura.node.cli.entry import run as cli
 from murmura.node.create.choices import Choices
 from murmura.node.create.faster_mode import faster_mode_warning
 from murmura.node.create.run_file import create_run_file
-from murmura.node.run.equivalents import in_other_modes
+from murmura.node.forecast.equivalents import in_other_modes
 from murmura.node.run.file import read_run_file
-from murmura.node.run.plan import plan_at_speed
-from tests.node.run.test_plan_elsewhere import SPEED, write_run
+from tests.node.forecast.plans import plan
+from tests.node.forecast.test_plan_elsewhere import SPEED, write_run
 
 HOME = 2.5e6
 LAB = 12.5e9
@@ -80,7 +80,7 @@ def test_a_row_goes_once_to_a_host_that_has_any_of_its_experts(runs):
 
 def test_a_gossip_team_finishes_sooner_and_a_slow_link_costs_quality(runs):
     def planned(nodes, upload):
-        return plan_at_speed(runs["gossip"], nodes=nodes, rate=20, upload_bytes_s=upload)
+        return plan(runs["gossip"], nodes, alone=20, upload_bytes_s=upload)
 
     fast = planned(4, LAB)
     slow = planned(4, HOME / 5)
@@ -102,8 +102,7 @@ def test_a_gossip_team_finishes_sooner_and_a_slow_link_costs_quality(runs):
 )
 def test_new_warns_of_a_much_faster_mode_that_fits(runs, mode, upload, memory, advised):
     run = runs[mode]
-    data = SimpleNamespace(work_tokens=lambda staged: 500)
-    found = SimpleNamespace(model=run.model, cores=64, data=data)
+    found = SimpleNamespace(cores=64)
     choices = Choices(model="model", upload=upload, memory=(memory * GB,))
     lines = list(faster_mode_warning(run, choices, found))
     assert len(lines) == bool(advised)

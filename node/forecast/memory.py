@@ -27,7 +27,7 @@ _USABLE_SHARE: Final = 0.85
 
 
 @dataclass(frozen=True, slots=True)
-class Machine:
+class Memory:
     """Amounts of memory, available or needed. Without a GPU, `gpu_bytes` is 0."""
 
     host_bytes: int
@@ -35,7 +35,7 @@ class Machine:
     """Per GPU."""
     devices: int = 1
 
-    def holds(self, need: Machine) -> bool:
+    def holds(self, need: Memory) -> bool:
         return need.host_bytes <= self.host_bytes and need.gpu_bytes <= self.gpu_bytes
 
     def __str__(self) -> str:
@@ -46,9 +46,9 @@ class Machine:
         return f"{_text_of(self.gpu_bytes)} on {gpus} and {host} on the host"
 
 
-def usable_machine(config: NodeConfig) -> Machine:
+def usable_memory(config: NodeConfig) -> Memory:
     """Return the memory that a new run may plan to use here."""
-    return _machine(config, _smallest(int(_USABLE_SHARE * total_memory_bytes()), config))
+    return _local_memory(config, _smallest(int(_USABLE_SHARE * total_memory_bytes()), config))
 
 
 def forecasts(spec: RunSpec) -> tuple[Forecast, ...]:
@@ -61,49 +61,49 @@ def program_bytes(spec: RunSpec) -> int:
     return PROGRAM_BYTES + model_kind(spec.model).library_bytes
 
 
-def least_need(spec: RunSpec, part: Forecast, machine: Machine) -> Machine:
+def least_need(spec: RunSpec, part: Forecast, memory: Memory) -> Memory:
     """Return the least memory in which a node can train this part."""
-    return _need(spec, part, machine, part.activation_bytes_min)
+    return _need(spec, part, memory, part.activation_bytes_min)
 
 
-def peak(spec: RunSpec, part: Forecast, machine: Machine) -> Machine:
+def peak(spec: RunSpec, part: Forecast, memory: Memory) -> Memory:
     """Return what a node will take. Activations use up to half of the memory that is left."""
-    state = _need(spec, part, machine, 0)
+    state = _need(spec, part, memory, 0)
     left = (
-        machine.gpu_bytes - state.gpu_bytes
+        memory.gpu_bytes - state.gpu_bytes
         if state.gpu_bytes
-        else (machine.host_bytes - state.host_bytes) // state.devices
+        else (memory.host_bytes - state.host_bytes) // state.devices
     )
     most = max(part.activation_bytes_max, part.gpu_activation_bytes_max if state.gpu_bytes else 0)
     activations = max(part.activation_bytes_min, min(most, left // 2))
-    return _need(spec, part, machine, activations)
+    return _need(spec, part, memory, activations)
 
 
-def _need(spec: RunSpec, part: Forecast, machine: Machine, activations: int) -> Machine:
+def _need(spec: RunSpec, part: Forecast, memory: Memory, activations: int) -> Memory:
     """Each further device has a process, which loads the model on the host."""
-    devices = machine.devices if part.worker_bytes else 1
+    devices = memory.devices if part.worker_bytes else 1
     host = devices * program_bytes(spec) + (devices - 1) * part.worker_bytes
-    if machine.gpu_bytes and part.device_bytes and not spec.security.verify:
-        return Machine(host + part.host_bytes, part.device_bytes + activations, devices)
-    return Machine(host + part.memory_bytes + devices * activations, devices=devices)
+    if memory.gpu_bytes and part.device_bytes and not spec.security.verify:
+        return Memory(host + part.host_bytes, part.device_bytes + activations, devices)
+    return Memory(host + part.memory_bytes + devices * activations, devices=devices)
 
 
-def describe_need(spec: RunSpec, part: Forecast, machine: Machine) -> str:
-    return f"needs at least {least_need(spec, part, machine)} (available: {machine})"
+def describe_need(spec: RunSpec, part: Forecast, memory: Memory) -> str:
+    return f"needs at least {least_need(spec, part, memory)} (available: {memory})"
 
 
 def forecast_reports(spec: RunSpec, config: NodeConfig) -> list[dict[str, Any]]:
     """Return each part's forecast with its peak on this machine, as JSON data."""
-    machine = _machine(config, memory_free_bytes(config))
-    return [asdict(part) | {"peak": asdict(peak(spec, part, machine))} for part in forecasts(spec)]
+    memory = _local_memory(config, memory_free_bytes(config))
+    return [asdict(part) | {"peak": asdict(peak(spec, part, memory))} for part in forecasts(spec)]
 
 
 def forecast_lines(spec: RunSpec, config: NodeConfig) -> list[str]:
     """Say what each part takes, and what is free here."""
-    machine = _machine(config, memory_free_bytes(config))
+    memory = _local_memory(config, memory_free_bytes(config))
     return [
         f"{part.name}: {part.parameters:,} parameters, {_text_of(part.memory_bytes)} with optimizer and gradient;"
-        f" a node will take about {peak(spec, part, machine)} and {describe_need(spec, part, machine)}"
+        f" a node will take about {peak(spec, part, memory)} and {describe_need(spec, part, memory)}"
         for part in forecasts(spec)
     ]
 
@@ -115,34 +115,32 @@ def check_fits(spec: RunSpec, config: NodeConfig, *, spare_bytes: int | None = N
       spare_bytes: of the host; None takes all memory that this node may ever have.
     """
     parts = _candidates(spec, config)
-    machine = _machine(config, spare_bytes)
+    memory = _local_memory(config, spare_bytes)
     if not parts:
-        _check_batch(spec, config, machine)
+        _check_batch(spec, config, memory)
         return "nothing to forecast"
-    part = min(parts, key=lambda part: (not _fits(spec, part, machine), _least_bytes(part)))
-    if not _fits(spec, part, machine):
+    part = min(parts, key=lambda part: (not _fits(spec, part, memory), _least_bytes(part)))
+    if not _fits(spec, part, memory):
         raise ConfigError(
             f"{part.name} of run {spec.name} has {part.parameters:,} parameters and takes"
             f" {_text_of(part.memory_bytes)} with optimizer and gradient; with activations and the"
-            f" program, a node {describe_need(spec, part, machine)}",
-            _advice(spec, part, machine),
+            f" program, a node {describe_need(spec, part, memory)}",
+            _advice(spec, part, memory),
         )
-    _check_batch(spec, config, machine)
-    return f"{part.name} {describe_need(spec, part, machine)}"
+    _check_batch(spec, config, memory)
+    return f"{part.name} {describe_need(spec, part, memory)}"
 
 
 def fits_gpu(spec: RunSpec, config: NodeConfig, gpu_bytes: int) -> bool:
     """Tell whether a node would accept the run if it started with this much free GPU memory."""
-    machine = replace(_machine(config), gpu_bytes=gpu_bytes)
+    memory = replace(_local_memory(config), gpu_bytes=gpu_bytes)
     parts = _candidates(spec, config)
-    return not parts or any(_fits(spec, part, machine) for part in parts)
+    return not parts or any(_fits(spec, part, memory) for part in parts)
 
 
-def largest_need(
-    spec: RunSpec, machine: Machine, parts: tuple[Forecast, ...] = ()
-) -> Machine | None:
+def largest_need(spec: RunSpec, memory: Memory, parts: tuple[Forecast, ...] = ()) -> Memory | None:
     """Return the least memory in which a node can train any part; None if that is unknown."""
-    needs = [least_need(spec, part, machine) for part in parts or forecasts(spec)]
+    needs = [least_need(spec, part, memory) for part in parts or forecasts(spec)]
     if not needs:
         return None
     host_bytes = max(n.host_bytes for n in needs)
@@ -152,28 +150,28 @@ def largest_need(
 
 def too_large_part(spec: RunSpec, config: NodeConfig) -> str:
     """Describe a part that this machine cannot hold; empty if it can hold each."""
-    machine = _machine(config)
-    found = (part for part in forecasts(spec) if not _fits(spec, part, machine))
-    return next((f"{part.name} {describe_need(spec, part, machine)}" for part in found), "")
+    memory = _local_memory(config)
+    found = (part for part in forecasts(spec) if not _fits(spec, part, memory))
+    return next((f"{part.name} {describe_need(spec, part, memory)}" for part in found), "")
 
 
-def _check_batch(spec: RunSpec, config: NodeConfig, machine: Machine) -> None:
+def _check_batch(spec: RunSpec, config: NodeConfig, memory: Memory) -> None:
     """Raise ConfigError if this node is to train and cannot hold a step's data."""
     least = model_kind(spec.model).batch_bytes_min(spec.training.batch)
     need = max((part.trainer_bytes for part in forecasts(spec)), default=least)
-    room = max(_SMALL_BYTES, machine.host_bytes - program_bytes(spec), machine.gpu_bytes)
+    room = max(_SMALL_BYTES, memory.host_bytes - program_bytes(spec), memory.gpu_bytes)
     if config.train and need > room:
         raise ConfigError(
             f"a step of run {spec.name} with training.batch = {spec.training.batch:,} takes"
-            f" {_text_of(need)} on a node that trains (available: {machine})",
+            f" {_text_of(need)} on a node that trains (available: {memory})",
             "create a run with a smaller batch or context, or join with `murmura run --no-train`",
         )
 
 
-def _advice(spec: RunSpec, part: Forecast, machine: Machine) -> str:
-    if machine.devices > 1 and _fits(spec, part, replace(machine, devices=1)):
+def _advice(spec: RunSpec, part: Forecast, memory: Memory) -> str:
+    if memory.devices > 1 and _fits(spec, part, replace(memory, devices=1)):
         return "each device takes memory on the host: list fewer with `murmura run --device`"
-    if _fits(spec, part, Machine(machine.host_bytes)):
+    if _fits(spec, part, Memory(memory.host_bytes)):
         return "it fits without the GPU: `murmura run --device cpu`"
     advice = "allow more memory (`murmura run --memory-max-mb N`), or create a run that fits with `murmura new`"
     if part.stage is not None:
@@ -184,29 +182,29 @@ def _advice(spec: RunSpec, part: Forecast, machine: Machine) -> str:
 def fitting_stages(spec: RunSpec, config: NodeConfig) -> tuple[int, ...]:
     """Return the pipeline stages that fit this node, largest first; () if that is unknown."""
     parts = sorted(forecasts(spec), key=_least_bytes, reverse=True)
-    machine = _machine(config)
-    return tuple(p.stage for p in parts if p.stage is not None and _fits(spec, p, machine))
+    memory = _local_memory(config)
+    return tuple(p.stage for p in parts if p.stage is not None and _fits(spec, p, memory))
 
 
 def can_hold(spec: RunSpec, config: NodeConfig) -> Callable[[Forecast], bool]:
     """Return a test of whether a new part may be planned for this node."""
-    return partial(_fits, spec, machine=usable_machine(config))
+    return partial(_fits, spec, memory=usable_memory(config))
 
 
 def room_for_activations(spec: RunSpec, config: NodeConfig) -> int:
     """Return half of the host memory that the program and the largest possible part leave free."""
-    machine = _machine(config)
-    parts = [part for part in _candidates(spec, config) if _fits(spec, part, machine)]
-    taken = max((_need(spec, p, machine, 0).host_bytes for p in parts), default=program_bytes(spec))
+    memory = _local_memory(config)
+    parts = [part for part in _candidates(spec, config) if _fits(spec, part, memory)]
+    taken = max((_need(spec, p, memory, 0).host_bytes for p in parts), default=program_bytes(spec))
     return max(0, memory_free_bytes(config) - taken) // 2
 
 
 def heap_target_bytes(spec: RunSpec, config: NodeConfig) -> int | None:
     """Return the size above which the daemon should trim its heap; None if the model is small."""
-    machine = replace(_machine(config, memory_free_bytes(config)), devices=1)
+    memory = replace(_local_memory(config, memory_free_bytes(config)), devices=1)
     parts = [part for part in _candidates(spec, config) if _least_bytes(part) >= _SMALL_BYTES]
     return min(
-        (peak(spec, part, machine).host_bytes - _CHILDREN_BYTES for part in parts), default=None
+        (peak(spec, part, memory).host_bytes - _CHILDREN_BYTES for part in parts), default=None
     )
 
 
@@ -219,14 +217,14 @@ def _least_bytes(part: Forecast) -> int:
     return part.memory_bytes + part.activation_bytes_min
 
 
-def _fits(spec: RunSpec, part: Forecast, machine: Machine) -> bool:
-    is_small = _least_bytes(part) < min(_SMALL_BYTES, machine.host_bytes)
-    return is_small or machine.holds(least_need(spec, part, machine))
+def _fits(spec: RunSpec, part: Forecast, memory: Memory) -> bool:
+    is_small = _least_bytes(part) < min(_SMALL_BYTES, memory.host_bytes)
+    return is_small or memory.holds(least_need(spec, part, memory))
 
 
-def _machine(config: NodeConfig, host_bytes: int | None = None) -> Machine:
+def _local_memory(config: NodeConfig, host_bytes: int | None = None) -> Memory:
     host_bytes = memory_total_bytes(config) if host_bytes is None else host_bytes
-    return Machine(host_bytes, gpu_memory_bytes(config.device), device_count(config.device))
+    return Memory(host_bytes, gpu_memory_bytes(config.device), device_count(config.device))
 
 
 def memory_total_bytes(config: NodeConfig) -> int:

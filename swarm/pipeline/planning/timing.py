@@ -1,4 +1,4 @@
-"""The traffic and duration of one pipeline step, for `murmura plan`. Does not import torch.
+"""The traffic and duration of one pipeline step. Does not import torch.
 
 The first microbatch passes through all stages and links in turn. The others follow at the pace of
 the busiest one, and the step ends with the all-reduce and the commit.
@@ -14,13 +14,18 @@ from murmura.protocols.pipeline.copies.pacing import LINK_SHARE
 from murmura.protocols.pipeline.copies.rounds import INTERVAL_S
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.mode_info import StepLoad, StepTime
 from murmura.swarm.models import footprint
 from murmura.swarm.models.cut import cost_of
 from murmura.swarm.pipeline.transfer.shapes import as_sent, output_spec, stage_cut
+from murmura.swarm.planning.estimates import (
+    ASSUMED_ROUND_TRIP_S,
+    Estimate,
+    MemberSpeed,
+    StepLoad,
+    StepTime,
+    replicas_by_part,
+)
 
-ROUND_TRIP_S: Final = 0.05
-"""Typical between homes on one continent."""
 _COMMIT_ROUND_TRIPS: Final = 2.5
 _COPY_BYTES_PER_PARAMETER: Final = 12
 """An exact copy has the parameter and AdamW's two moments."""
@@ -32,9 +37,15 @@ def stage_costs(run: RunSpec) -> tuple[float, ...]:
     return tuple(cost_of(pipeline.model, stage_cut(run, s)) for s in range(pipeline.stages))
 
 
+def estimate(run: RunSpec, nodes: int, speed: MemberSpeed) -> Estimate:
+    """Estimate a pipeline on this many members."""
+    step = step_time(run, nodes, speed.part_rates, speed.upload_bytes_s)
+    return Estimate.of_steps(run, nodes, speed, load(run, nodes), step)
+
+
 def load(run: RunSpec, nodes: int) -> StepLoad:
     """Return the load of one step on the busiest of this many nodes."""
-    replicas = _replicas(stage_costs(run), nodes)
+    replicas = replicas_by_part(stage_costs(run), nodes)
     return StepLoad(
         samples=run.training.batch,
         sent_bytes=pipeline_of(run).microbatches
@@ -52,7 +63,7 @@ def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: 
     """
     pipeline = pipeline_of(run)
     passes_s = [pipeline.sequences / rate for rate in rates]
-    replicas = _replicas(passes_s, nodes)
+    replicas = replicas_by_part(passes_s, nodes)
     tensor_s = _tensor_bytes(run) / (upload_bytes_s * (1 - LINK_SHARE * pipeline.copies))
     uploads = _uploads(run, replicas)
 
@@ -70,7 +81,7 @@ def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: 
         busiest: queues_s[busiest],
         "too few microbatches to fill the stages": path_s,
         "the all-reduce between replicas": _reduced_bytes(run, replicas) / upload_bytes_s,
-        "network latency": round_trips * ROUND_TRIP_S,
+        "network latency": round_trips * ASSUMED_ROUND_TRIP_S,
     }
     seconds = sum(parts_s.values())
     return StepTime(
@@ -91,14 +102,6 @@ def _copied_bytes_s(run: RunSpec, nodes: int, step_s: float, upload_bytes_s: flo
     round_bytes = _COPY_BYTES_PER_PARAMETER * trained * (pipeline.stages - 1) / pipeline.stages
     link_bytes_s = run.settings(PipelineSpec).link_bytes_per_s(upload_bytes_s) or upload_bytes_s
     return min(round_bytes / max(INTERVAL_S, step_s), LINK_SHARE * link_bytes_s)
-
-
-def _replicas(costs: Sequence[float], nodes: int) -> list[int]:
-    """Give each stage one node, and each further node to the slowest stage."""
-    replicas = [1] * len(costs)
-    for _ in range(nodes - len(costs)):
-        replicas[max(range(len(costs)), key=lambda stage: costs[stage] / replicas[stage])] += 1
-    return replicas
 
 
 def _tensor_bytes(run: RunSpec) -> int:

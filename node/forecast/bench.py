@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Final, cast
 
 from murmura.node.errors import ConfigError, file_error
+from murmura.node.forecast.memory import too_large_part
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.limits import cap_library_threads
 from murmura.node.modes import info_of
-from murmura.node.run.forecast import too_large_part
 from murmura.node.run.outline import with_outline
 from murmura.protocols.run import RunSpec
 from murmura.swarm.data.errors import DataError

@@ -9,7 +9,12 @@ from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.recipes import RECIPES
 from murmura.protocols.run import RunSpec
-from murmura.swarm.mode_info import Machine, Scaling, StepLoad
+from murmura.swarm.planning.estimates import (
+    Estimate,
+    MemberSpeed,
+    Scaling,
+    StepLoad,
+)
 from murmura.swarm.whole_model.forecast import trained_numbers
 
 _DIFFERENCE_BYTES: Final = {"int8": 1 + 4 / 1024, "e3m0": 0.5 + 1 / 128}
@@ -82,6 +87,13 @@ class Pace:
         return max(1 / self.nodes, 1 / (1 + drift))
 
 
+def estimate(run: RunSpec, nodes: int, speed: MemberSpeed) -> Estimate:
+    """Estimate a gossip run on this many members."""
+    if run.settings(GossipSpec).recipe:
+        return Estimate.of_shared_work(scaling(run, nodes, speed))
+    return Estimate.of_steps(run, nodes, speed, load(run, nodes))
+
+
 def load(run: RunSpec, nodes: int) -> StepLoad:
     """Return the cost of one step on `nodes` nodes."""
     pace = Pace.of(run, nodes)
@@ -93,7 +105,7 @@ def load(run: RunSpec, nodes: int) -> StepLoad:
     )
 
 
-def scaling(run: RunSpec, nodes: int, machine: Machine) -> Scaling:
+def scaling(run: RunSpec, nodes: int, machine: MemberSpeed) -> Scaling:
     """Forecast a run that has a recipe, up to its final model."""
     pace = Pace.of(run, nodes)
     upload_bytes_s = machine.upload_bytes_s

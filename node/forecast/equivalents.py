@@ -1,0 +1,91 @@
+"""A run in the other modes that could train its model, each with its default table."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from murmura.node.modes import MODES
+from murmura.protocols.recipes import recipe_name
+from murmura.protocols.run import HuggingFaceSpec, RunSpec, run_from_plain
+from murmura.protocols.schema import SchemaError, encode
+from murmura.swarm.planning.sample_cost import mean_tokens
+from murmura.swarm.planning.tables import MEMBERS_MAX, Workload, plain_values
+from murmura.swarm.whole_model.forecast import trained_numbers
+
+_STAGES: Final = 3
+
+
+def in_other_modes(run: RunSpec, nodes: int = _STAGES) -> Iterator[RunSpec | str]:
+    """Yield the run, then its equivalent in each other mode, or the reason why there is none."""
+    yield run
+    plain = {key: value for key, value in encode(run).items() if value is not None}
+    del plain["table"]
+    work = _workload(run, nodes)
+    for mode, info in MODES.items():
+        if mode == run.mode or info.estimator is None or (mode == "moe" and not _is_mixture(run)):
+            continue
+        table = plain_values(info.default_table.table(work)) if info.default_table else {}
+        changed = {"mode": mode, mode: table}
+        if mode == "pipeline" and work.model:
+            changed |= _for_stages(work.model, plain["model"])
+        try:
+            yield run_from_plain(plain | changed)
+        except SchemaError as error:
+            yield f"{mode}: {error.problem if error.path == 'mode' else error}"
+
+
+def loses_experts(run: RunSpec) -> bool:
+    """Tell whether the equivalents train a dense model in place of the run's mixture."""
+    return run.mode == "moe" and not run.model.has_tokenizer
+
+
+def caveats(run: RunSpec) -> Iterator[str]:
+    """Yield what a reader should know about the equivalents."""
+    if loses_experts(run):
+        yield "The other modes would train the byte model without experts."
+    elif run.mode != "moe" and _is_mixture(run):
+        yield "Mode moe takes only models of type qwen3_moe."
+
+
+def _for_stages(model: HuggingFaceSpec, table: dict[str, Any]) -> dict[str, Any]:
+    """Stages have only the default optimizer, and cannot share the embedding."""
+    parameters = model.parameters + model.tied * model.vocabulary * model.width
+    return {"optimizer": {}, "model": table | {"tied": False, "parameters": parameters}}
+
+
+def _workload(run: RunSpec, nodes: int) -> Workload:
+    """Recover from a run what `murmura new` knew about it.
+
+    Members divide the work in the other modes if they do in this one, so that times compare.
+    """
+    info = MODES[run.mode]
+    model = run.model
+    recipe = getattr(run.table, "recipe", "")
+    has_weights = bool(model.lora or model.published or info.weights_sha256(run))
+    members = min(nodes, info.nodes_to_start(run), MEMBERS_MAX)
+    return Workload(
+        model=model.require(HuggingFaceSpec) if model.has_tokenizer else None,
+        width=model.layered.width if model.layered else 0,
+        trained_parameters=trained_numbers(run),
+        pretrained=recipe == recipe_name(pretrained=True) if recipe else has_weights,
+        optimizer=run.optimizer.kind,
+        dtype=model.dtype,
+        steps=run.training.steps,
+        batch=run.training.batch,
+        sample_tokens=mean_tokens(run),
+        divides_work=run.data.is_ordered if info.stages(run) else bool(recipe),
+        members=members if members > 1 else 0,
+        stages=_stages(run, nodes),
+    )
+
+
+def _is_mixture(run: RunSpec) -> bool:
+    return run.model.has_tokenizer and run.model.require(HuggingFaceSpec).mixture is not None
+
+
+def _stages(run: RunSpec, nodes: int) -> int:
+    """A model whose experts are spread over all nodes may need as many stages."""
+    if run.mode == "moe" and (model := run.model.transformer):
+        return max(2, min(nodes, model.layers))
+    return _STAGES

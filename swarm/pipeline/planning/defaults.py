@@ -1,0 +1,50 @@
+"""The default settings of a pipeline. Does not import torch."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from murmura.protocols.pipeline.copies.pacing import LINK_SHARE
+from murmura.swarm.planning.estimates import ASSUMED_UPLOAD_BYTES_S
+from murmura.swarm.planning.tables import Commented, ModeTable, Table, Workload
+
+_ROUND_S_MAX: Final = 900.0
+"""A crash costs up to two rounds of copies."""
+_PARAMETER_BYTES: Final = 4
+
+
+def _table(work: Workload) -> Table:
+    replicas = work.members // work.stages
+    activations = Commented("int8", 'a quarter of the traffic of "exact"; "int4" halves it again')
+    return {
+        "stages": Commented(work.stages, "minimum number of nodes; more nodes increase throughput"),
+        "layers": None,  # `murmura new` sets these two when it fits the model in memory
+        "weights_sha256": None,
+        "speeds": Commented(work.stage_speeds or None, "of the stages' machines"),
+        "replicas_to_start": Commented(replicas, "of each stage") if replicas > 1 else None,
+        "microbatches": Commented(work.batch, "microbatches per step"),
+        "direct": Commented(
+            True, "stages exchange activations directly instead of through one node"
+        ),
+        "rebalance_s": Commented(300, "how often nodes may move to the slowest stage, in seconds"),
+        "activations": activations if work.stages > 1 else None,
+        **_copy_keys(work),
+    }
+
+
+def _copy_keys(work: Workload) -> Table:
+    """Members keep copies of the stages if those fit the link. Adapters have them by default."""
+    model = work.model
+    if model is None or work.stages == 1:
+        return {}
+    mbit_s = work.upload_bytes_s * 8 / 1e6
+    pace = {"upload_mbit_s": Commented(mbit_s or None, "copies of the stages take a tenth of this")}
+    if model.lora:
+        return pace
+    sent_bytes = _PARAMETER_BYTES * model.parameters * (work.stages - 1) / work.stages
+    if sent_bytes / (LINK_SHARE * (work.upload_bytes_s or ASSUMED_UPLOAD_BYTES_S)) > _ROUND_S_MAX:
+        return {}
+    return pace | {"copies": Commented("always", "every member keeps a copy of every stage")}
+
+
+DEFAULT_TABLE: Final = ModeTable(_table, "the model is split into stages, and each node hosts one")

@@ -1,0 +1,157 @@
+"""`murmura new`, `murmura plan` and the start message agree about a run."""
+
+import json
+import re
+from dataclasses import replace
+
+import pytest
+
+from murmura.node import exit_codes
+from murmura.node.cli.entry import run as cli
+from murmura.node.create.choices import Choices
+from murmura.node.create.drafting import draft_run
+from murmura.node.create.members import efficiency_advice
+from murmura.node.forecast.equivalents import in_other_modes
+from murmura.node.forecast.hardware import GPU_FLOPS, FlopRate, Hardware
+from murmura.node.forecast.plan import estimate
+from murmura.node.forecast.traffic import expected_traffic
+from murmura.node.host.config import NodeConfig
+from murmura.node.modes import info_of
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.protocols.run.model import MixtureSpec
+from murmura.protocols.shown import duration
+from murmura.swarm.collective import timing as collective
+from murmura.swarm.pipeline.planning import timing as pipeline
+from tests.node.create.findings import findings
+
+DENSE = HuggingFaceSpec(
+    kind="huggingface",
+    sha256="0" * 64,
+    parameters=30_000_000,
+    layers=6,
+    width=256,
+    vocabulary=8192,
+    context=128,
+)
+MIXTURE = replace(DENSE, mixture=MixtureSpec(experts=8, active=2, parameters=6 * 8 * 3 * 256 * 512))
+ONE_CORE = NodeConfig(device="cpu", threads=1)
+
+
+def drafted(mode="collective", model=DENSE, *, tokens=10**9, has_weights=False, **options):
+    stages = 3 * (mode == "pipeline")
+    choices = Choices(name="t", mode=mode, stages=stages, tokens=tokens, batch=32, **options)
+    return draft_run(choices, findings(model, tokens=128_000, has_weights=has_weights))
+
+
+@pytest.fixture
+def planned(tmp_path, capsys):
+    """Returns the forecast of `murmura plan` for a draft's own mode."""
+
+    def planned(draft, flags, exit_code=0):
+        (tmp_path / "run.toml").write_text(draft.text())
+        assert cli(["plan", str(tmp_path / "run.toml"), *flags.split(), "--json"]) == exit_code
+        printed = capsys.readouterr()
+        return printed.err if exit_code else json.loads(printed.out)["plans"][0]
+
+    return planned
+
+
+@pytest.mark.parametrize("has_weights", [False, True])
+@pytest.mark.parametrize("source", ["collective", "gossip", "moe"])
+def test_other_modes_are_compared_with_the_tables_that_new_writes(source, has_weights):
+    def written(mode):
+        return drafted(mode, MIXTURE, has_weights=has_weights, members=3).run()
+
+    tables = {other.mode: other.table for other in in_other_modes(written(source))}
+    assert tables == {
+        mode: written(mode).table for mode in ("collective", "gossip", "moe", "pipeline")
+    }
+
+
+@pytest.mark.parametrize("mode", ["collective", "gossip"])
+def test_plan_gives_the_time_that_new_states_for_the_same_options(planned, mode):
+    options = {"members": 4, "tflops": (2.0,), "upload": 100e6 / 8}
+    draft = drafted(mode, **options)
+    (said,) = efficiency_advice(draft.run(), Choices(**options), findings(DENSE))
+    plan = planned(draft, "--members 4 --tflops 2 --upload 100Mbit")
+    assert f"about {duration(plan['seconds'])}. One would need {plan['speedup']:.1f} times" in said
+
+
+@pytest.mark.parametrize("mode", ["collective", "gossip", "pipeline", "moe"])
+def test_a_node_announces_the_traffic_that_plan_gives(planned, monkeypatch, mode):
+    monkeypatch.setattr("murmura.node.forecast.hardware.gpu_memory_bytes", lambda _: 1 << 34)
+    draft = drafted(mode, MIXTURE, tokens=10**11)
+    plan = planned(draft, f"--nodes 3 --tflops {GPU_FLOPS / 1e12}")
+    day_gb = re.search(r"roughly ([\d.]+) GB per day", expected_traffic(draft.run(), ONE_CORE))[1]
+    assert float(day_gb) == pytest.approx(2 * plan["sent_bytes_per_day"] / 1e9, abs=0.5)
+
+
+@pytest.mark.parametrize("mode", ["collective", "gossip", "pipeline"])
+def test_traffic_follows_the_average_row_and_not_the_longest(mode):
+    run = drafted(mode).run()
+    with_long_row = replace(run, model=run.model.with_context(4096))
+    assert expected_traffic(with_long_row, ONE_CORE) == expected_traffic(run, ONE_CORE)
+
+
+@pytest.mark.parametrize(
+    ("mode", "options", "count"),
+    [
+        ("collective", {}, 3),
+        ("collective", {"members": 2}, 2),
+        ("collective", {"members": 2, "expect": 16}, 16),
+        ("gossip", {"members": 2}, 2),
+        ("pipeline", {"members": 6}, 6),
+    ],
+)
+def test_a_node_assumes_the_members_that_the_run_was_created_for(mode, options, count):
+    assert f"assuming {count} machines" in expected_traffic(
+        drafted(mode, **options).run(), ONE_CORE
+    )
+
+
+@pytest.mark.parametrize("mode", ["collective", "gossip", "pipeline"])
+def test_a_job_of_minutes_announces_its_total_and_no_daily_rate(mode):
+    said = expected_traffic(drafted(mode, tokens=8192).run(), ONE_CORE)
+    assert "for the run" in said
+    assert "per day" not in said
+
+
+def test_plan_takes_a_speed_and_a_memory_size_for_each_stage(planned):
+    draft = drafted("pipeline", replace(DENSE, parameters=10**9)).with_keys(
+        "pipeline", {"layers": [4, 1, 1]}
+    )
+    matched = planned(draft, "--tflops 4,1,1 --memory 32GB,8GB,8GB --upload 10Gbit")
+    swapped = planned(draft, "--tflops 1,4,1 --memory 8GB,32GB,8GB --upload 10Gbit")
+    assert (matched["nodes"], matched["fits"], swapped["fits"]) == (3, True, False)
+    assert 3 < swapped["seconds"] / matched["seconds"] < 4
+    assert swapped["limit"] == "the computation of stage 0"
+
+
+@pytest.mark.parametrize(
+    ("flags", "problem"),
+    [
+        ("--tflops 1,2", "this run has 3 stages"),
+        ("--tflops 1 --tokens-per-second 1k", "only one of"),
+        ("--tflops 1 --threads 2", "omit --threads"),
+    ],
+)
+def test_plan_refuses_contradictory_hardware(planned, flags, problem):
+    assert problem in planned(drafted("pipeline"), flags, exit_codes.USAGE)
+
+
+@pytest.mark.parametrize(
+    ("mode", "own_data"), [("collective", False), ("collective", True), ("pipeline", False)]
+)
+def test_the_earlier_hooks_of_a_mode_give_the_same_estimate(mode, own_data):
+    hooks = {
+        "collective": {
+            "load": collective.load,
+            "joining": collective.joining,
+            "scaling": collective.scaling,
+        },
+        "pipeline": {"load": pipeline.load, "step_time": pipeline.step_time},
+    }
+    earlier = replace(info_of(mode), estimate=None, **hooks[mode])
+    run = drafted(mode, own_data=own_data).run()
+    hardware = Hardware(FlopRate.of_cpu(4))
+    assert earlier.estimator(run, 4, hardware.speed(run)) == estimate(run, hardware, 4)
