@@ -149,6 +149,8 @@ MOVED: Final = {
     "swarm.corpus": "swarm.data.corpus",
     "swarm.data.chats": "swarm.data.legacy.chats",
     "swarm.data.documents": "swarm.data.legacy.documents",
+    "swarm.data.hub_errors": "swarm.hub.errors",
+    "swarm.data.hub_repository": "swarm.hub.repository",
     "swarm.data.text": "swarm.data.legacy.text",
     "swarm.datasets": "swarm.data.examples",
     "swarm.endpoints": "swarm.calls.endpoints",

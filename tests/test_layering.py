@@ -76,7 +76,7 @@ NEVER = {
     "cloudpickle": "it is pickle",
 }
 
-LOWEST_FIRST = ("model_files", "tokenizers", "data", "huggingface", "kinds")
+LOWEST_FIRST = ("model_files", "hub", "files", "tokenizers", "data", "huggingface", "kinds")
 """Packages of `swarm`."""
 
 PURE = ("trio", "torch", "hivemind", "libp2p", "asyncio", "socket", "numpy")

@@ -34,11 +34,16 @@ class LocalHub:
     endpoint: str
     """For `HF_ENDPOINT`."""
     downloads: list[Download] = field(default_factory=list)
+    listing_tokens: list[bool] = field(default_factory=list)
+    """Whether each request for a page of the file list had a token."""
+    page_files: int = 1000
     is_down: bool = False
     is_gated: bool = False
     """Files need a token."""
     bytes_left: int = 1 << 62
     """After sending this much of its files, it breaks every download."""
+    refusals: list[dict[str, str]] = field(default_factory=list)
+    """The headers with which it answers the next requests by 429, one request each."""
 
     def environ(self, home: Path) -> dict[str, str]:
         """Return the variables with which a process uses this Hub, with no token and an empty cache."""
@@ -70,7 +75,7 @@ def serving(folder: Path, hashes: Mapping[str, str], kind: str = "dataset") -> I
         f"/api/{kind}s/{repository}{suffix}": {"id": repository, "sha": COMMIT}
         for suffix in ("", "/revision/main", f"/revision/{COMMIT}")
     }
-    answers[f"/api/{kind}s/{repository}/tree/{COMMIT}"] = tree
+    listing = f"/api/{kind}s/{repository}/tree/{COMMIT}"
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -79,16 +84,30 @@ def serving(folder: Path, hashes: Mapping[str, str], kind: str = "dataset") -> I
             with suppress(ConnectionError):
                 if hub.is_down:
                     self._start(503, 0)
+                elif hub.refusals:
+                    self._start(429, 0, hub.refusals.pop(0))
                 elif path in answers:
-                    body = json.dumps(answers[path]).encode()
-                    self._start(200, len(body))
-                    self.wfile.write(body)
+                    self._send_json(answers[path])
+                elif path == listing:
+                    self._send_page()
                 elif hub.is_gated and "Authorization" not in self.headers:
-                    self._start(401, 0, "GatedRepo")
+                    self._start(401, 0, {"X-Error-Code": "GatedRepo"})
                 elif name in hashes and (folder / name).exists():
                     self._send_file(name)
                 else:
                     self._start(404, 0)
+
+        def _send_page(self) -> None:
+            hub.listing_tokens.append("Authorization" in self.headers)
+            start = int(self.path.partition("cursor=")[2] or 0)
+            stop = start + hub.page_files
+            link = {"Link": f'<{hub.endpoint}{listing}?cursor={stop}>; rel="next"'}
+            self._send_json(tree[start:stop], link if stop < len(tree) else {})
+
+        def _send_json(self, value: object, headers: Mapping[str, str] = {}) -> None:
+            body = json.dumps(value).encode()
+            self._start(200, len(body), headers)
+            self.wfile.write(body)
 
         def _send_file(self, name: str) -> None:
             first, _, last = self.headers.get("Range", "0-").removeprefix("bytes=").partition("-")
@@ -104,11 +123,11 @@ def serving(folder: Path, hashes: Mapping[str, str], kind: str = "dataset") -> I
                 for start in sent[::_BLOCK_BYTES]:
                     self.wfile.write(file.read(min(_BLOCK_BYTES, sent.stop - start)))
 
-        def _start(self, status: int, size: int, error: str = "") -> None:
+        def _start(self, status: int, size: int, headers: Mapping[str, str] = {}) -> None:
             self.send_response(status)
             self.send_header("Content-Length", str(size))
-            if error:
-                self.send_header("X-Error-Code", error)
+            for name, value in headers.items():
+                self.send_header(name, value)
             self.end_headers()
 
         def log_message(self, format: str, *args: Any) -> None:

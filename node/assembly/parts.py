@@ -17,6 +17,7 @@ from murmura.node.host.limits import MemoryLimit
 from murmura.node.joining.joining import Joining
 from murmura.node.joining.names import Names
 from murmura.node.lifecycle.allowance import Allowance
+from murmura.node.lifecycle.hub_limits import node_client
 from murmura.node.lifecycle.notices import Notices, cloud_of
 from murmura.node.lifecycle.pausing import PausingService
 from murmura.node.lifecycle.state import NodeLifecycle
@@ -152,6 +153,7 @@ def _participation(
             room=checkpoints.room,
             name_of=names.name_of,
             data_place=startup.data_place,
+            hub=node_client(machine.config, machine.rates),
             may_reuse=partial(may_reuse, machine.config, machine.paths, membership.run_id),
         ),
         checkpoints=checkpoints,

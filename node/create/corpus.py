@@ -28,6 +28,7 @@ from murmura.swarm.data.shards.survey import (
     locate_shards,
     survey_shards,
 )
+from murmura.swarm.hub.client import Meter
 from murmura.swarm.tokenizers.loading import load_tokenizer
 
 if TYPE_CHECKING:
@@ -40,13 +41,18 @@ _READ_WHOLE: Final = frozenset(("json", "ndjson", "ndjson.gz"))
 
 
 def find_corpus(
-    place: str, choices: Choices, *, has_weights: bool, say: Callable[[str], None] | None = None
+    place: str,
+    choices: Choices,
+    *,
+    has_weights: bool,
+    say: Callable[[str], None] | None = None,
+    meter: Meter | None = None,
 ) -> Located | None:
     """Return the shards to train on, or None to read the data whole. Raises DataError."""
     if not choices.shards and (choices.shards is False or choices.needs_examples or has_weights):
         return None
     choice = Choice(split=choices.split)
-    corpus = locate_shards(place, choices.subset, choice, say)
+    corpus = locate_shards(place, choices.subset, choice, say, meter)
     if corpus is None and choices.shards:
         problem = (
             f"{place} has no training shards, or mostly other files: shards are Parquet, Arrow or"

@@ -20,6 +20,7 @@ from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.data.corpus.summary import summary_of
 from murmura.swarm.data.corpus.survey import Limits, Survey, survey
 from murmura.swarm.data.examples.report import Report
+from murmura.swarm.hub.client import Meter
 from murmura.swarm.huggingface.stopping import answer_ends
 
 if TYPE_CHECKING:
@@ -27,13 +28,16 @@ if TYPE_CHECKING:
 
 
 def survey_examples(
-    place: str, choices: Choices, model: ModelFolder | None, say: Callable[[str], None]
+    place: str,
+    choices: Choices,
+    model: ModelFolder | None,
+    say: Callable[[str], None],
+    meter: Meter | None = None,
 ) -> Dataset:
     """Read and tokenize all of the data, and `say` what it has. Raises ConfigError, DataError."""
+    place = data_on_disk(place, choices.subset, choices.split, say=say, meter=meter)
     # The path is absolute because a service runs in another working directory.
-    pattern = (
-        Path(data_on_disk(place, choices.subset, choices.split, say=say)).expanduser().absolute()
-    )
+    pattern = Path(place).expanduser().absolute()
     limits = model.limits if model else Limits(conversation=0, text=choices.context or CONTEXT)
     has_weights = model is not None and model.has_weights
     report = Report()

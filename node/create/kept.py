@@ -16,6 +16,7 @@ from murmura.node.host.files import write_atomically
 from murmura.node.host.paths import make_private_dir
 from murmura.node.run.file import read_run_file
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.hub.client import Meter
 from murmura.swarm.model_files.folder import check_files
 
 
@@ -25,7 +26,7 @@ def kept_path(place: str, folder: Path, *, model: str = "") -> Path:
     return folder / f"{hashlib.sha256(os.fsencode(named)).hexdigest()[:16]}.toml"
 
 
-def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
+def kept_run_file(place: str, folder: Path, *, model: str = "", meter: Meter | None = None) -> Path:
     """Return the text's run file, created once so that the same command resumes. Raises NodeError.
 
     Args:
@@ -43,7 +44,7 @@ def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
         no_owner=False,
         state_dir=str(folder.parent),
     )
-    text = create_run_file(place, choices, say_on_stderr)
+    text = create_run_file(place, choices, say_on_stderr, meter)
     if kept.exists():
         what = "text or model has" if model else "the text has"
         say_on_stderr(f"{what} changed since the last start; starting a new run")

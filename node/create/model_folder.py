@@ -22,10 +22,11 @@ from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import HubRevision, MixtureSpec
 from murmura.swarm.data.corpus.survey import DEFAULT_LIMITS, Limits
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.hub_repository import HubError
 from murmura.swarm.export.huggingface.precision import stored_dtype
 from murmura.swarm.files.hub_model import HubModel
 from murmura.swarm.files.weights import weights_digest
+from murmura.swarm.hub.client import HubClient
+from murmura.swarm.hub.errors import HubError
 from murmura.swarm.huggingface.causal_lm import outline
 from murmura.swarm.huggingface.causality import check_causal
 from murmura.swarm.huggingface.cutting import check_cut
@@ -137,7 +138,7 @@ def _without_weights(choices: Choices, say: Callable[[str], None]) -> ModelFolde
         path = Path(tempfile.mkdtemp(prefix="murmura-model-"))
         stack.callback(shutil.rmtree, path, ignore_errors=True)
         try:
-            hub = HubModel.at(name, "", uses_token=True).pinned()
+            hub = HubModel.at(name, "", uses_token=True, client=HubClient(say=say)).pinned()
             hub.write_outline(path)
             model = ModelFolder(path, choices, HubRevision(name, hub.repository.revision))
         except DataError as error:

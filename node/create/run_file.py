@@ -28,16 +28,20 @@ from murmura.node.host.container import cores_available
 from murmura.protocols.run.spec import RUN_BYTES_MAX
 from murmura.protocols.shown import shown
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.hub.client import Meter
 
 if TYPE_CHECKING:
     from murmura.node.create.model_folder import ModelFolder
 
 
-def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) -> str:
+def create_run_file(
+    pattern: str, choices: Choices, say: Callable[[str], None], meter: Meter | None = None
+) -> str:
     """Return a run file that is known to train, and `say` what it trains on. Raises NodeError.
 
     Args:
       pattern: a file, directory, glob or Hugging Face Hub dataset.
+      meter: limits the download of that dataset.
     """
     choices = choices.with_implied()
     refuse_conflicts(choices)
@@ -48,7 +52,7 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
         model = _open_model(choices, say)
         if model and choices.has_remote_experts:
             check_experts(model.spec)
-        found = _survey(pattern, choices, model, say)
+        found = _survey(pattern, choices, model, say, meter)
         draft = fitted_draft(choices, found, model, say) if model else draft_run(choices, found)
     except DataError as error:
         raise ConfigError(str(error)) from error
@@ -92,11 +96,17 @@ def _open_model(choices: Choices, say: Callable[[str], None]) -> ModelFolder | N
 
 
 def _survey(
-    place: str, choices: Choices, model: ModelFolder | None, say: Callable[[str], None]
+    place: str,
+    choices: Choices,
+    model: ModelFolder | None,
+    say: Callable[[str], None],
+    meter: Meter | None,
 ) -> Findings:
-    if model and (corpus := find_corpus(place, choices, has_weights=model.has_weights, say=say)):
+    if model and (
+        corpus := find_corpus(place, choices, has_weights=model.has_weights, say=say, meter=meter)
+    ):
         data = survey_corpus(corpus, choices, model, say)
     else:
-        data = survey_examples(place, choices, model, say)
+        data = survey_examples(place, choices, model, say, meter)
     found = Findings(data=data, cores=cores_available())
     return replace(found, model=model.spec, has_weights=model.has_weights) if model else found

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from murmura.node.errors import ConfigError, NodeError
-from murmura.swarm.data.hub_errors import explained
+from murmura.swarm.hub.errors import explained
 from murmura.swarm.model_files.folder import ABOUT, read_json
 
 _STALE: Final = ["model*.safetensors", "model.safetensors.index.json", "adapter_*"]

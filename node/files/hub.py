@@ -14,14 +14,21 @@ from murmura.protocols.run.model import HubRevision, ModelSettings
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.chunk_sources import HubSource
 from murmura.swarm.files.hub_model import SMALL_BYTES_MAX, HubModel
+from murmura.swarm.hub.client import HubClient
 from murmura.swarm.huggingface.hub import confirm_origin
 from murmura.swarm.state.files import replacing, write_all
 
 
-def hub_source(model: ModelSettings, config: NodeConfig) -> HubSource | None:
+def hub_source(
+    model: ModelSettings, config: NodeConfig, client: HubClient | None = None
+) -> HubSource | None:
     if (origin := model.published) is None:
         return None
-    return HubSource(HubModel.at(origin.name, origin.revision, uses_token=config.may_use_hub_token))
+    return HubSource(
+        HubModel.at(
+            origin.name, origin.revision, uses_token=config.may_use_hub_token, client=client
+        )
+    )
 
 
 async def store_small_files(hub: HubSource, folder: Path, sha256: str, bytes_max: int) -> bool:

@@ -104,7 +104,7 @@ class RunFiles:
         info = info_of(run.mode)
         self._weights_sha256 = info.weights_sha256(run)
         self._is_split = info.stages(run) > 1
-        self._hub = hub_source(run.model, transfers.config)
+        self._hub = hub_source(run.model, transfers.config, transfers.hub)
         self._sparse: SparseModel | PublishedModel | None = None
         needs_shards = run.data.is_streamed and transfers.config.train
         self.shards = ShardSupply(transfers, run, self.end) if needs_shards else None

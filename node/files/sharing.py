@@ -69,6 +69,7 @@ def shard_exchange(transfers: Transfers, data: ShardsSpec) -> ShardExchange:
         transfers.data_place,
         uses_token=transfers.config.may_use_hub_token,
         download_bytes_max=transfers.config.fetch_max_mb * 10**6,
+        client=transfers.hub,
     )
     if data.shard_list:  # the run was created on this machine
         sources = replace(sources, sample=Path(data.shard_list).parent.parent / SAMPLE_FOLDER)

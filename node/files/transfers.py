@@ -14,6 +14,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Host
 from murmura.swarm.calls import Caller
 from murmura.swarm.files.giving import GivenFiles
+from murmura.swarm.hub.client import HubClient
 
 
 @dataclass(slots=True, kw_only=True)
@@ -31,6 +32,8 @@ class Transfers:
     """Where the operator keeps the run's data. After an amendment, `config` names a stored copy."""
     may_reuse: Callable[[Path], bool] = lambda folder: False
     """Whether this run may use the files in another run's directory. Blocks."""
+    hub: HubClient = field(default_factory=lambda: HubClient(waits=False))
+    """All of the node's requests to the Hub pass through it."""
     given: GivenFiles = field(default_factory=GivenFiles)
     """The run's model and text files that this node serves to members."""
     serves_corpus: bool = False

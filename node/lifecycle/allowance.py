@@ -41,11 +41,12 @@ class Allowance:
     def count(self, now_unix_s: float, *, is_last: bool = False) -> bool:
         """Add the traffic since the last call, and return whether the allowance is used up."""
         month = time.strftime("%Y-%m", time.localtime(now_unix_s))
-        total = self._rates.sent_bytes + self._rates.received_bytes
+        total = self._rates.total_bytes
         self._usage = self._usage.plus(month, total - self._counted_bytes)
         self._counted_bytes = total
         self._used_bytes = self._usage.bytes_in(month)
         self._rates.is_exhausted = self._used_bytes >= self._bytes_max
+        self._rates.total_bytes_max = total + self._bytes_max - self._used_bytes
         if total - self._saved_bytes > (0 if is_last else _UNSAVED_SHARE * self._bytes_max):
             self._saved_bytes = total
             self._writer(self._write)

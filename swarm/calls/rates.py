@@ -60,10 +60,18 @@ class Rates:
         self.upload_bytes_per_s = upload_bytes_per_s
         self.sent_bytes = 0
         self.received_bytes = 0
+        self.hub_bytes = 0
+        """Metered downloads from the Hugging Face Hub. The two counts above are of peers."""
+        self.total_bytes_max = math.inf
+        """The value of `total_bytes` at which the operator's allowance will be used up."""
         self.is_exhausted = False
         """The operator's allowance is used up, so the node must not serve files or relay."""
         self.heard_s = -math.inf
         """When data was last received from any peer."""
+
+    @property
+    def total_bytes(self) -> int:
+        return self.sent_bytes + self.received_bytes + self.hub_bytes
 
     async def sending(self, byte_count: int) -> None:
         self.sent_bytes += byte_count
@@ -80,6 +88,13 @@ class Rates:
         self.heard_s = trio.current_time()
         if self._download is not None:
             await self._download.take(byte_count)
+
+    async def receiving_from_hub(self, byte_count: int) -> bool:
+        """Share the download rate with peers' traffic, and return whether allowance is left."""
+        self.hub_bytes += byte_count
+        if self._download is not None:
+            await self._download.take(byte_count)
+        return self.total_bytes < self.total_bytes_max
 
     def upload_part(self, byte_count: int) -> int:
         """Return how many of `byte_count` bytes to send at once."""

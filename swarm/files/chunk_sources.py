@@ -16,14 +16,15 @@ from trio.to_thread import run_sync
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.files import NamedFile
 from murmura.swarm.calls import Caller
-from murmura.swarm.data.hub_repository import HubError
 from murmura.swarm.files.chunk_file import ChunkFile
 from murmura.swarm.files.hub_model import HubModel
 from murmura.swarm.files.manifests import FILES_SERVICE, VERSION
 from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hub.errors import HubError
+from murmura.swarm.hub.read_ahead import ReadAhead
 from murmura.swarm.state.chunks import ChunkFetch, FetchError
 from murmura.swarm.state.fetch import FetchPlan
-from murmura.swarm.state.manifest import Manifest
+from murmura.swarm.state.manifest import CHUNK_BYTES, Manifest
 
 log = logging.getLogger(__name__)
 
@@ -68,6 +69,7 @@ class HubSource:
 
     def __init__(self, model: HubModel) -> None:
         self.model = model
+        self.read_ahead = ReadAhead(model.chunks, CHUNK_BYTES)
         self.problem = ""
         """The last failure."""
         self._resume_s = -math.inf
@@ -92,24 +94,23 @@ class HubSource:
     ) -> bool:
         """Pass unverified chunks to `store`, in order and in a thread. Return whether all arrived.
 
-        A broken download is resumed for as long as it advances. Raises OSError.
+        Raises OSError.
         """
-        missing = set(chunks)
+        missing = sorted(set(chunks))
+        if missing and not self.is_available:
+            return False
         left_bytes = bytes_in(layout, missing)
-        while missing and self.is_available:
-            before = len(missing)
-            arriving = self._download(file, layout, sorted(missing))
-            try:
-                while chunk := await run_sync(next, arriving, None, abandon_on_cancel=True):
-                    index, data = chunk
-                    await run_sync(store, index, data)
-                    missing.remove(index)
-                    left_bytes -= len(data)
-                    remaining(left_bytes)
-            except HubError as error:
-                if len(missing) == before:
-                    self.failed(str(error))
-        return not missing
+        arriving = self._download(file, layout, missing)
+        try:
+            while chunk := await run_sync(next, arriving, None, abandon_on_cancel=True):
+                index, data = chunk
+                await run_sync(store, index, data)
+                left_bytes -= len(data)
+                remaining(left_bytes)
+        except HubError as error:
+            self.failed(str(error))
+            return False
+        return True
 
     def _download(
         self, file: NamedFile, layout: Manifest, chunks: Sequence[int]

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Generator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.run.files import NamedFile, digest_of, list_of, list_untrusted
-from murmura.swarm.data.hub_repository import HubError, HubRepository
 from murmura.swarm.files.weights import PREFIX_BYTES, header_span
+from murmura.swarm.hub.client import HubClient
+from murmura.swarm.hub.errors import HubError
+from murmura.swarm.hub.repository import HubRepository
 from murmura.swarm.model_files.extra import needs_extra
 from murmura.swarm.model_files.folder import (
     CONFIG,
@@ -38,12 +40,14 @@ class HubModel:
     repository: HubRepository
 
     @classmethod
-    def at(cls, name: str, revision: str, *, uses_token: bool) -> HubModel:
-        return cls(HubRepository("model", name, revision, uses_token))
+    def at(
+        cls, name: str, revision: str, *, uses_token: bool, client: HubClient | None = None
+    ) -> HubModel:
+        return cls(HubRepository("model", name, revision, uses_token, client or HubClient()))
 
     def pinned(self) -> HubModel:
         """Resolve the revision to its commit."""
-        return HubModel(replace(self.repository, revision=self.repository.commit()))
+        return HubModel(self.repository.pinned())
 
     def write_small_files(
         self, folder: Path, *, sha256: str = "", bytes_max: int = SMALL_BYTES_MAX
@@ -53,7 +57,6 @@ class HubModel:
         Args:
           sha256: the hash that the list must have. After a failure, the files must be discarded.
         """
-        self.repository.commit()  # unlike the listing, this request has a timeout
         published = self.repository.files(recursive=False)
         small = [n for n in published if is_model_file(n, 2) and not is_weight_file(n)]
         if lacking := {CONFIG, TOKENIZER}.difference(small):

@@ -20,11 +20,11 @@ from trio.to_thread import run_sync
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.files import NamedFile
-from murmura.swarm.data.hub_repository import HubError
 from murmura.swarm.files.chunk_file import ChunkFile
 from murmura.swarm.files.chunk_sources import HubSource, MemberSource, Remaining, bytes_in, covering
 from murmura.swarm.files.manifests import layout_of, manifest_of
 from murmura.swarm.files.weights import header_span
+from murmura.swarm.hub.errors import HubError
 from murmura.swarm.model_files.folder import SPARSE_SUFFIX
 from murmura.swarm.state.chunks import FetchError
 from murmura.swarm.state.files import publish, replacing, write_all
@@ -111,15 +111,14 @@ class PublishedFile:
 
     async def chunk_from_hub(self, index: int) -> bytes | None:
         """Try to download a verified chunk without storing it. Requires the manifest."""
-        assert self.manifest is not None
-        found = {}
-
-        def store(index: int, data: bytes) -> None:
-            found[index] = self._checked(index, data)
-
-        with suppress(OSError):
-            await self._relay.read(self.named, self.manifest, [index], store)
-        return found.get(index)
+        if not self._relay.is_available:
+            return None
+        try:
+            data = await self._hub.read_ahead.chunk(self.named, index)
+            return await run_sync(self._checked, index, data)
+        except (HubError, OSError) as error:
+            self._relay.failed(str(error))
+            return None
 
     async def _whole_from_hub(self, remaining: Remaining) -> Manifest | None:
         while self._hub.is_available:

@@ -10,9 +10,9 @@ from pathlib import Path
 import trio
 from trio.to_thread import run_sync
 
+from murmura.protocols.errors import DataError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.files import NamedFile
-from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.chunk_sources import HubSource, MemberSource
 from murmura.swarm.files.giving import GivenFiles
 from murmura.swarm.files.published_file import PublishedFile, Wanted

@@ -14,13 +14,12 @@ from typing import Final
 import trio
 from trio.to_thread import run_sync
 
-from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.errors import DataError, RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.files import NamedFile
 from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.calls import Caller
-from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.chunk_file import ChunkFile
 from murmura.swarm.files.chunk_sources import MemberSource, bytes_in, covering
 from murmura.swarm.files.giving import GivenFiles

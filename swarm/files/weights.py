@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Final
 
-from murmura.swarm.data.errors import DataError
+from murmura.protocols.errors import DataError
 from murmura.swarm.files.manifests import manifest_of
 from murmura.swarm.model_files.folder import CONFIG, files_in, is_weight_file, read_json
 from murmura.swarm.models.cut import Cut

@@ -11,7 +11,10 @@ from typing import Final
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import HubRevision
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.hub_errors import explained
+from murmura.swarm.hub.cache import cache_folder, fetch_model, snapshot_folder
+from murmura.swarm.hub.client import HubClient
+from murmura.swarm.hub.errors import HubError, explained
+from murmura.swarm.hub.repository import HubRepository
 from murmura.swarm.model_files.extra import needs_extra
 from murmura.swarm.model_files.folder import (
     CONFIG,
@@ -40,20 +43,20 @@ def is_hub_name(place: str) -> bool:
 
 
 @needs_extra()
-def download(name: str, *, patterns: Sequence[str] = _RUN_FILES) -> Path:
+def download(
+    name: str, *, patterns: Sequence[str] = _RUN_FILES, client: HubClient | None = None
+) -> Path:
     """Return a model's directory, downloading it unless it is in the Hub cache. Raises DataError.
 
     By default, fetches the files that a run reads. Tokens and mirrors come from the Hub's own settings.
     """
-    from huggingface_hub import snapshot_download
-
     try:
-        return Path(snapshot_download(name, allow_patterns=list(patterns)))
-    except Exception as error:  # raised by several libraries and the network
+        return fetch_model(name, patterns, client or HubClient())
+    except (HubError, OSError) as error:
         if cached := find_fetched(name):  # it may lack the optional files
             return cached
         raise DataError(
-            f"there is no directory {name} here, and no model of that name could be downloaded from the Hugging Face Hub: {explained(error)}"
+            f"there is no directory {name} here, and no model of that name could be downloaded from the Hugging Face Hub: {explained(error.__cause__ or error)}"
         ) from error
 
 
@@ -75,7 +78,7 @@ def base_name_of(model: HuggingFaceSpec) -> str | None:
     folder = Path(model.folder).resolve()
     if folder.stem != model.sha256:
         return name_of(folder)
-    for repository in sorted(_cache().glob("models--*")):
+    for repository in sorted(cache_folder().glob("models--*")):
         with suppress(OSError, DataError):
             revision = (repository / "refs" / "main").read_text("utf-8", "replace")
             snapshot = repository / "snapshots" / revision
@@ -113,18 +116,11 @@ def with_all_weights(model: HuggingFaceSpec) -> HuggingFaceSpec:
 
 def find_revision(name: str, revision: str) -> Path | None:
     """Return the directory of one commit of a Hub model, if this machine has all its weights."""
-    folder = _cache() / f"models--{name.replace('/', '--')}" / "snapshots" / revision
+    folder = snapshot_folder(HubRepository("model", name, revision))
     with suppress(OSError, DataError):
         if has_weights(folder):
             return folder
     return None
-
-
-@needs_extra()
-def _cache() -> Path:
-    from huggingface_hub import constants
-
-    return Path(constants.HF_HUB_CACHE)
 
 
 @needs_extra()

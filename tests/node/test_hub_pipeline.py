@@ -76,10 +76,12 @@ def test_nodes_fetch_their_stages_and_export_adapters_for_the_hub_model(tmp_path
 
     async def script(world):
         first = await world.node(run=str(tmp_path / "run.toml"), threads=1, nice=0, private=True)
-        second = await world.node(join=invite_of(first), threads=1, nice=0)
+        second = await world.node(join=invite_of(first), threads=1, nice=0, traffic_gb_month=1.0)
         await second.joining.run_known.wait()
         services = [await train(world, node) for node in (first, second)]
         await until(services[1], lambda status: status["finished"])
+        without_token = sum(each.byte_count for each in hub.downloads if not each.has_token)
+        assert second.machine.rates.hub_bytes == without_token
         for node in first, second:
             assert 0 < len(list(node.membership.folder.glob("model/*.sparse"))) < shards
         assert all(each.has_token for each in hub.downloads) == is_gated

@@ -162,6 +162,7 @@ def test_a_member_with_a_token_passes_on_what_nobody_stores(tmp_path, hub):
         await guest.host(2, await here.donor(founder.given.answer, b"-"))
         assert "gated" in guest.hub.problem
         assert founder.disk_mb() == 0
+        assert len(hub.downloads) == 2, "one request for the hashes, and one for all chunks"
 
     play(tmp_path, script)
 

@@ -17,6 +17,7 @@ from murmura.node.cli.grouped import GroupedCommand, GroupedOption
 from murmura.node.host.config import KEYS, Effective, NodeConfig, flag_name, kind_of, load
 from murmura.node.host.logs import flush_all
 from murmura.protocols.run import RunSpec
+from murmura.swarm.hub.client import Meter
 
 _RESTARTS = "Restarts (see `murmura help troubleshooting`)"
 _OWN_DATA = "Your own data (see `murmura help own-data`)"
@@ -193,7 +194,7 @@ def _default_note(key: str) -> str:
     return f" [default: {'on' if default is True else default}]" if default else ""
 
 
-def _own_copy(config: NodeConfig, text: str) -> str:
+def _own_copy(config: NodeConfig, text: str, meter: Meter | None = None) -> str:
     """Return the location of an existing run's data, downloading a hub dataset. Raises ConfigError."""
     from murmura.node.errors import ConfigError
     from murmura.node.run.file import written_data_key
@@ -208,6 +209,7 @@ def _own_copy(config: NodeConfig, text: str) -> str:
             f"{text}@{source[3]}" if source and is_source else text,
             subset=config.subset or written_data_key(config, "subset"),
             split=config.split or written_data_key(config, "train_split"),
+            meter=meter,
         )
     except DataError as error:
         if isinstance(error, SubsetError) and not config.run:
@@ -218,7 +220,9 @@ def _own_copy(config: NodeConfig, text: str) -> str:
         raise ConfigError(str(error)) from error
 
 
-def _on_text(effective: Effective, text: str, *, start_over: bool = False) -> Effective:
+def _on_text(
+    effective: Effective, text: str, *, start_over: bool = False, meter: Meter | None = None
+) -> Effective:
     """Return the settings of a node that trains on this text. Raises NodeError."""
     from murmura.node.cli.changed_run import run_file_for_text
     from murmura.node.create.kept import kept_path, kept_run_file
@@ -235,7 +239,7 @@ def _on_text(effective: Effective, text: str, *, start_over: bool = False) -> Ef
             raise click.UsageError(
                 f"{text} and --data {config.data} conflict; pass only one of them"
             )
-        return _with(effective, data=_own_copy(config, text))
+        return _with(effective, data=_own_copy(config, text, meter))
     texts = effective.paths.generated_runs
     kept = kept_path(text, texts, model=config.model)
     if config.model and not kept.exists():
@@ -243,7 +247,7 @@ def _on_text(effective: Effective, text: str, *, start_over: bool = False) -> Ef
     else:
         amended = run_file_for_text(text, kept, effective.paths, start_over=start_over)
     before = kept.read_bytes() if kept.exists() else b""
-    file = amended or kept_run_file(text, texts, model=config.model)
+    file = amended or kept_run_file(text, texts, model=config.model, meter=meter)
     effective = _with(effective, run=str(file))
     # Unless it was just replaced, it may be edited, or repeat a run that had its own file.
     if amended is None and before in (b"", file.read_bytes()):
@@ -371,6 +375,7 @@ def command(
     from murmura.node.cli.consent import check_starting_options, choice_of, confirm_data
     from murmura.node.cli.named_run import with_named_run
     from murmura.node.completion.job import Job
+    from murmura.node.lifecycle.hub_limits import startup_meter
     from murmura.node.run.last_run import NAMED, RESTARTED, last_run_of, with_last_run
     from murmura.node.run.own_files import reading_options
     from murmura.node.team.entering import is_team_run, with_team_run
@@ -380,7 +385,9 @@ def command(
     if effective.config.model:
         from murmura.node.create.hub import model_on_disk
 
-        config = dataclasses.replace(effective.config, model=model_on_disk(effective.config.model))
+        with startup_meter(effective.config, effective.paths.state_dir) as meter:
+            model = model_on_disk(effective.config.model, meter=meter)
+        config = dataclasses.replace(effective.config, model=model)
         effective = dataclasses.replace(effective, config=config)
     launcher = click.get_current_context().find_object(Launcher) or Launcher(os.environ, _launch)
     is_restart = launcher.environ.get(RESTARTED, "") == str(last_run_of(effective.paths))
@@ -391,7 +398,8 @@ def command(
     effective, text = with_named_run(effective, text, start_over=start_over)
     is_file = is_file and effective.setting("run").origin != NAMED
     if text:
-        effective = _on_text(effective, text, start_over=start_over)
+        with startup_meter(effective.config, effective.paths.state_dir) as meter:
+            effective = _on_text(effective, text, start_over=start_over, meter=meter)
     effective = with_last_run(effective)
     effective = with_team_run(effective, is_restart=is_restart)
     is_file = is_file and not is_team_run(effective)

@@ -14,7 +14,10 @@ from murmura.swarm.data.examples.card import CARD
 from murmura.swarm.data.examples.report import listed
 from murmura.swarm.data.examples.selection import Selection, is_metadata, select
 from murmura.swarm.data.examples.splits import TABLES, hint_of, suffix_of
-from murmura.swarm.data.hub_errors import explained
+from murmura.swarm.hub.cache import cache_folder, fetch_file, snapshot_folder
+from murmura.swarm.hub.client import HubClient, Meter
+from murmura.swarm.hub.errors import HubError, explained
+from murmura.swarm.hub.repository import HubRepository
 
 SNAPSHOT: Final = re.compile(r".*/datasets--([\w.-]+?)--([\w.-]+)/snapshots/([0-9a-f]+)")
 """A download's directory, with the dataset's owner, name and commit."""
@@ -49,7 +52,12 @@ _UNSUPPORTED_DATA: Final = frozenset(
 
 
 def locate(
-    place: str, *, subset: str = "", split: str = "", say: Callable[[str], None] = lambda line: None
+    place: str,
+    *,
+    subset: str = "",
+    split: str = "",
+    say: Callable[[str], None] = lambda line: None,
+    meter: Meter | None = None,
 ) -> str:
     """Return a local place unchanged, and the download directory for `owner/name[@revision]`.
 
@@ -58,38 +66,34 @@ def locate(
     named = _NAME.fullmatch(place)
     if not named or suffix_of(place) in _FILES or Path(named[1]).parent.is_dir():
         return place
+    client = HubClient(say=say, meter=meter)
     try:
-        return str(_download(named[1], named[2], subset, split, say))
-    except DataError:
-        raise
+        import huggingface_hub  # noqa: F401
+
+        repository = HubRepository("dataset", named[1], named[2] or "", client=client).pinned()
+        return str(_download(repository, subset, split, say))
     except ImportError as error:
         raise DataError(
             f"there is no file or directory {place}, and Hub datasets need the extra `huggingface`"
         ) from error
-    except Exception as error:  # the hub client and its transports share no base class
+    except (HubError, OSError) as error:
         raise DataError(
             f"there is no file or directory {place}, and downloading it from the Hugging Face Hub"
-            f" failed: {explained(error)}"
+            f" failed: {explained(error.__cause__ or error)}"
         ) from error
 
 
 def _download(
-    name: str, revision: str | None, subset: str, split: str, say: Callable[[str], None]
+    repository: HubRepository, subset: str, split: str, say: Callable[[str], None]
 ) -> Path:
-    from huggingface_hub import HfApi, RepoFile
-
-    api = HfApi()
-    commit = api.dataset_info(name, revision=revision, timeout=30).sha
-
-    def fetch(file: str) -> Path:
-        return Path(api.hf_hub_download(name, file, repo_type="dataset", revision=commit))
-
+    name = repository.name
+    published = repository.files(recursive=True)
     sizes = {
-        file.path: file.size
-        for file in api.list_repo_tree(name, repo_type="dataset", revision=commit, recursive=True)
-        if isinstance(file, RepoFile) and all(p[:1] not in ("", ".") for p in file.path.split("/"))
+        path: file.byte_count
+        for path, file in published.items()
+        if all(part[:1] not in ("", ".") for part in path.split("/"))
     }
-    card = fetch(CARD) if CARD in sizes else None
+    card = fetch_file(repository, published[CARD]) if CARD in sizes else None
     supported = sorted(file for file in sizes if suffix_of(file) in _DATA)
     others = sorted(file for file in sizes if suffix_of(file) in _UNSUPPORTED_DATA)
     files = [f for f in select(supported, card, subset, split).in_use() if not is_metadata(f)]
@@ -111,7 +115,7 @@ def _download(
             f" files ({listed(files, 3)}) may only list the data: download the data itself, and pass"
             " the directory"
         )
-    _check_space(name, str(commit), {file: sizes[file] for file in files})
+    _check_space(repository, {file: sizes[file] for file in files})
     left = sorted(sizes.keys() - {*files, *filter(is_metadata, sizes)})
     for reason, names in (
         ("unsupported format", [file for file in left if suffix_of(file) not in _DATA]),
@@ -119,8 +123,9 @@ def _download(
     ):
         if names:
             say(f"{counted(len(names), 'file')} not downloaded ({reason}): {listed(names, 3)}")
-    paths = [fetch(file) for file in files]
-    return paths[0].parents[files[0].count("/")]
+    for file in files:
+        fetch_file(repository, published[file])
+    return snapshot_folder(repository)
 
 
 def _lost(selection: Selection, unsupported: Sequence[str]) -> list[str]:
@@ -130,18 +135,13 @@ def _lost(selection: Selection, unsupported: Sequence[str]) -> list[str]:
     return [file for file in unsupported if file in (training or used)]
 
 
-def _check_space(name: str, commit: str, sizes: Mapping[str, int]) -> None:
-    from huggingface_hub import constants, try_to_load_from_cache
-
-    needed = sum(
-        size
-        for file, size in sizes.items()
-        if not try_to_load_from_cache(name, file, revision=commit, repo_type="dataset")
-    )
-    cache = Path(constants.HF_HUB_CACHE).absolute()
+def _check_space(repository: HubRepository, sizes: Mapping[str, int]) -> None:
+    snapshot = snapshot_folder(repository)
+    needed = sum(size for file, size in sizes.items() if not (snapshot / file).exists())
+    cache = cache_folder().absolute()
     free = shutil.disk_usage(next(filter(Path.exists, (cache, *cache.parents)))).free
     if needed > free:
         raise DataError(
-            f"the dataset {name} needs {needed / 1e9:,.1f} GB, but {cache} has {free / 1e9:,.1f} GB"
+            f"the dataset {repository.name} needs {needed / 1e9:,.1f} GB, but {cache} has {free / 1e9:,.1f} GB"
             " free: choose a smaller subset or split, or set HF_HUB_CACHE to another disk"
         )

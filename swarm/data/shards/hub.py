@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import tempfile
-import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -13,30 +12,26 @@ from typing import Final
 
 from murmura.protocols.run.files import NamedFile
 from murmura.protocols.run.shard_list import distinct
-from murmura.protocols.shown import shown
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.card import CARD
-from murmura.swarm.data.hub_errors import retry_after_s
-from murmura.swarm.data.hub_repository import HubError, HubRepository
 from murmura.swarm.data.shards.selection import Choice, training_shards
+from murmura.swarm.hub.client import HubClient
+from murmura.swarm.hub.repository import HubRepository
 
 _UNHASHED_BYTES_MAX: Final = 256 << 20
 """The Hub publishes no SHA-256 for small files, so these are downloaded to list them."""
 _CARD_BYTES_MAX: Final = 4 << 20
-_PAUSES_S: Final = (1.0, 4.0, 15.0, 60.0)
-_PROGRESS_S: Final = 10.0
 
 
 @dataclass(frozen=True, slots=True)
 class HubDataset:
-    """Methods raise DataError."""
+    """A dataset at one revision. Methods block, and raise DataError."""
 
     name: str
     revision: str
     uses_token: bool = True
     """False if peers have named the dataset: they must not use this machine's access rights."""
-    say: Callable[[str], None] | None = field(default=None, compare=False)
-    """Tells a waiting user of progress and retries. Without it, retrying is left to the caller."""
+    client: HubClient = field(default_factory=HubClient, compare=False)
 
     def pinned(self) -> HubDataset:
         """Resolve a branch or tag to its commit."""
@@ -49,7 +44,7 @@ class HubDataset:
             card = Path(folder, CARD) if CARD in files else None
             if card is not None:
                 span = range(min(files[CARD].byte_count, _CARD_BYTES_MAX))
-                card.write_bytes(b"".join(self._blocks(CARD, span)))
+                card.write_bytes(b"".join(self._repository.blocks(CARD, span)))
             sizes = {name: file.byte_count for name, file in files.items()}
             chosen = [files[name] for name in training_shards(sizes, card, subset, choice)]
         if sum(file.byte_count for file in chosen if not file.sha256) > _UNHASHED_BYTES_MAX:
@@ -66,40 +61,16 @@ class HubDataset:
         """Complete the file at `path`, without verifying it. Also raises OSError."""
         with path.open("ab") as file:
             span = range(file.tell(), shard.byte_count)
-            with closing(self._blocks(shard.name, span)) as chunks:
+            with closing(self._repository.blocks(shard.name, span)) as chunks:
                 for chunk in chunks:
                     progress(file.write(chunk))
 
     def _hashed(self, file: NamedFile) -> NamedFile:
         digest = hashlib.sha256()
-        for chunk in self._blocks(file.name, range(file.byte_count)):
+        for chunk in self._repository.blocks(file.name, range(file.byte_count)):
             digest.update(chunk)
         return replace(file, sha256=digest.hexdigest())
 
-    def _blocks(self, name: str, span: range) -> Generator[bytes]:
-        """Resume after temporary failures, for as long as the download advances."""
-        pauses = iter(_PAUSES_S)
-        said_s = time.monotonic()
-        while True:
-            try:
-                with closing(self._repository.blocks(name, span)) as blocks:
-                    for block in blocks:
-                        yield block
-                        span = span[len(block) :]
-                        pauses = iter(_PAUSES_S)
-                        if self.say and time.monotonic() > said_s + _PROGRESS_S:
-                            said_s = time.monotonic()
-                            done = f"{span.start / 1e6:,.0f} of {span.stop / 1e6:,.0f} MB"
-                            self.say(f"Downloading {shown(name)}: {done}")
-                return
-            except HubError as error:
-                asked_s = retry_after_s(error.__cause__)
-                if not self.say or asked_s is None or (pause_s := next(pauses, None)) is None:
-                    raise
-                pause_s = max(pause_s, asked_s)
-                self.say(f"Retrying in {pause_s:.0f} s: {error}")
-                time.sleep(pause_s)
-
     @property
     def _repository(self) -> HubRepository:
-        return HubRepository("dataset", self.name, self.revision, self.uses_token)
+        return HubRepository("dataset", self.name, self.revision, self.uses_token, self.client)

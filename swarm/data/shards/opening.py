@@ -31,6 +31,7 @@ from murmura.swarm.data.shards.readers import SEPARATOR
 from murmura.swarm.data.shards.selection import Choice
 from murmura.swarm.data.shards.store import Sources, Store, UnreadableShardError
 from murmura.swarm.data.shards.text import ShardedText
+from murmura.swarm.hub.client import HubClient
 from murmura.swarm.state.files import replacing, write_all
 from murmura.swarm.tokenizers.loading import Vocabulary, load_tokenizer
 
@@ -50,11 +51,18 @@ class CorpusMismatchError(DataError):
 
 
 def sources_of(
-    data: ShardsSpec, place: str, *, uses_token: bool = True, download_bytes_max: int = 1 << 62
+    data: ShardsSpec,
+    place: str,
+    *,
+    uses_token: bool = True,
+    download_bytes_max: int = 1 << 62,
+    client: HubClient | None = None,
 ) -> Sources:
     return Sources(
         own=root_of(place) if place else None,
-        hub=HubDataset(data.hub, data.revision, uses_token) if data.hub else None,
+        hub=HubDataset(data.hub, data.revision, uses_token, client or HubClient())
+        if data.hub
+        else None,
         download_bytes_max=download_bytes_max,
     )
 

@@ -24,6 +24,7 @@ from murmura.swarm.data.shards.opening import encode_documents, tokens_digest
 from murmura.swarm.data.shards.sampling import Sample
 from murmura.swarm.data.shards.selection import Choice
 from murmura.swarm.data.shards.store import Sources, Store, UnreadableShardError
+from murmura.swarm.hub.client import HubClient, Meter
 
 _PARTS: Final = 32
 _PART_BYTES: Final = 16 << 10
@@ -72,13 +73,17 @@ class ShardSurvey:
 
 
 def locate_shards(
-    place: str, subset: str, choice: Choice | None = None, say: Callable[[str], None] | None = None
+    place: str,
+    subset: str,
+    choice: Choice | None = None,
+    say: Callable[[str], None] | None = None,
+    meter: Meter | None = None,
 ) -> Located | None:
     """Return the corpus at a path or at `owner/name[@revision]`; None for other data. Raises DataError."""
     choice = choice or Choice()
     name, _, revision = place.partition("@")
     if HUB_NAME.fullmatch(name) and not (format_of(name) or Path(name).parent.is_dir()):
-        hub = HubDataset(name, revision, say=say).pinned()
+        hub = HubDataset(name, revision, client=HubClient(say=say, meter=meter)).pinned()
         shards = hub.shards(subset, choice)
         size = sum(shard.byte_count for shard in shards)
         formats = frozenset(format_of(shard.name) for shard in shards)

@@ -181,7 +181,7 @@ def test_a_sample_survives_a_broken_download_and_is_kept(tmp_path, tokenizer, se
     hub = serve(write_corpus(tmp_path / "c", 1))
     hub.bytes_left = 100
     clock = SimpleNamespace(sleep=recover, monotonic=lambda: 0.0)
-    monkeypatch.setattr("murmura.swarm.data.shards.hub.time", clock)
+    monkeypatch.setattr("murmura.swarm.hub.client.time", clock)
     with pytest.raises(ConfigError, match="no column 'body'"):
         new_run(NAME, tokenizer, column="body")
     _, run = new_run(NAME, tokenizer)
