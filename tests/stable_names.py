@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import murmura
+from docs.site.api_names import OFFERED
 
 SNAPSHOT = Path(__file__).with_suffix(".txt")
 MANUAL = Path(__file__).parents[1] / "docs/modes.md"
@@ -57,9 +58,13 @@ def is_compatible(old: str, new: str) -> bool:
     return has_order and names(old) <= names(new) and required(new) <= required(old)
 
 
-def _with_members(name: str) -> Iterator[str]:
+def with_members(name: str) -> Iterator[str]:
+    """Yield a name and its stable members. For the public API, only those of the reference count."""
     yield name
     found = pkgutil.resolve_name(name)
+    if (short := name.partition(":")[2]) in OFFERED and found is getattr(murmura, short):
+        yield from (f"{name}.{member}" for member in OFFERED[short] if hasattr(found, member))
+        return
     protected = _HOOKS if name.endswith(":WholeModelMode") else ()
     for base in found.__mro__ if inspect.isclass(found) else ():
         if base.__module__.startswith("murmura"):
@@ -70,7 +75,7 @@ def _with_members(name: str) -> Iterator[str]:
 
 def main() -> None:
     known = recorded()
-    for name in (each for top in {*documented(), *known} for each in _with_members(top)):
+    for name in (each for top in {*documented(), *known} for each in with_members(top)):
         signature = signature_of(pkgutil.resolve_name(name))
         if is_compatible(known.get(name, signature), signature):
             known[name] = signature

@@ -16,6 +16,7 @@ from murmura.node.cli.entry import COMMANDS
 pytest.importorskip("myst_parser", reason="needs the extra `docs`")
 
 from docs.site import cli_reference, reference, run_file_reference
+from docs.site.api_names import OFFERED
 
 ROOT = Path(__file__).parents[1]
 
@@ -52,6 +53,17 @@ def test_the_python_reference_has_every_name_with_its_arguments() -> None:
     assert re.findall(r"(?m)^    \**(\w+): ", attach) == list(
         inspect.signature(murmura.attach).parameters
     )
+
+
+def test_the_python_reference_offers_only_listed_members(monkeypatch) -> None:
+    assert OFFERED.keys() == murmura._WHERE.keys()
+    page = reference.text_of("python.md")
+    assert "### Swarm.leave\n" in page
+    assert "in_trio" not in page
+    assert "recut_hosts" not in page
+    monkeypatch.setitem(OFFERED, "Swarm", ("misspelled",))
+    with pytest.raises(LookupError, match=r"Swarm\.misspelled"):
+        reference.text_of("python.md")
 
 
 def test_the_cli_reference_has_every_command() -> None:

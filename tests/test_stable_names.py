@@ -4,7 +4,7 @@ import pkgutil
 
 import pytest
 
-from tests.stable_names import documented, is_compatible, recorded, signature_of
+from tests.stable_names import documented, is_compatible, recorded, signature_of, with_members
 
 
 def test_every_recorded_name_accepts_its_recorded_calls():
@@ -44,3 +44,11 @@ def test_additions_are_compatible(new):
 )
 def test_other_changes_are_not(new):
     assert not is_compatible("(a, b=, *, k=)", new)
+
+
+@pytest.mark.parametrize("name", ["murmura:RunSpec", "murmura.protocols.run:RunSpec"])
+def test_a_new_method_of_a_public_class_is_not_recorded_unless_it_is_listed(name, monkeypatch):
+    monkeypatch.setattr(pkgutil.resolve_name(name), "helper", print, raising=False)
+    members = set(with_members(name))
+    assert f"{name}.run_id" in members
+    assert f"{name}.helper" not in members

@@ -1,4 +1,4 @@
-"""The Python API reference, from the signatures and docstrings in the source of the public names."""
+"""The Python API reference, from the signatures and docstrings of the names in `api_names`."""
 
 from __future__ import annotations
 
@@ -10,9 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import murmura
+from docs.site.api_names import OFFERED
 
-_NOT_CONSTRUCTED = ("Attachment", "RunSpec", "Swarm")
-"""Classes that only functions return, so their constructors' arguments are not shown."""
 _LINE_MAX = 88
 
 
@@ -20,15 +19,16 @@ def page() -> Iterator[str]:
     yield "# Python API"
     yield (
         "`make reference` generates this page from the docstrings of the `murmura` package."
-        " Start with the [tutorial](../tutorial-attach.md)."
+        " Start with the [tutorial](../tutorial-attach.md). Members that the manual does not name are"
+        " [internal](../modes.md#stable-names)."
     )
-    for name in sorted(murmura._WHERE, key=str.lower):
+    for name, members in OFFERED.items():
         yield f"## murmura.{name}"
         definition = _definition(*murmura._WHERE[name])
         if isinstance(definition, ast.FunctionDef):
             yield from _function(f"murmura.{name}", definition)
         elif definition.name == name:
-            yield from _class(definition)
+            yield from _class(definition, members)
         else:
             table = definition.name.removesuffix("Spec").lower()
             yield f"An averaging strategy. It takes the keys of [`[{table}]`](run-file.md#{table})."
@@ -46,20 +46,28 @@ def _definition(module: str, name: str) -> ast.FunctionDef | ast.ClassDef:
     raise LookupError(f"{module} does not define {name}")
 
 
-def _class(definition: ast.ClassDef) -> Iterator[str]:
+def _class(definition: ast.ClassDef, members: tuple[str, ...]) -> Iterator[str]:
     methods = {node.name: node for node in definition.body if isinstance(node, ast.FunctionDef)}
-    if "__init__" in methods and definition.name not in _NOT_CONSTRUCTED:
+    attributes = dict(_attributes(definition))
+    if "__init__" in members:
         yield _signature(f"murmura.{definition.name}", methods["__init__"])
     yield _markdown(definition)
+    yield from (f"- `{name}`: {attributes[name]}" for name in members if name in attributes)
+    for name in members:
+        if name == "__init__" or name in attributes:
+            continue
+        if name not in methods or not ast.get_docstring(methods[name]):
+            raise LookupError(f"{definition.name}.{name} is missing, or has no docstring")
+        yield f"### {definition.name}.{name}"
+        yield from _function(name, methods[name])
+
+
+def _attributes(definition: ast.ClassDef) -> Iterator[tuple[str, str]]:
+    """Yield each documented attribute of a class, with its docstring."""
     for node, following in itertools.pairwise(definition.body):
         match node, following:
             case ast.AnnAssign(target=ast.Name(name)), ast.Expr(ast.Constant(str(text))):
-                if not name.startswith("_"):
-                    yield f"- `{name}`: {' '.join(text.split())}"
-    for name, method in methods.items():
-        if not name.startswith("_") and ast.get_docstring(method):
-            yield f"### {definition.name}.{name}"
-            yield from _function(name, method)
+                yield name, " ".join(text.split())
 
 
 def _function(name: str, definition: ast.FunctionDef) -> Iterator[str]:
