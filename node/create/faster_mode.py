@@ -34,12 +34,12 @@ def faster_mode_warning(run: RunSpec, choices: Choices, found: Findings) -> Iter
         faster = {
             other.mode: other
             for other in others
-            if _is_much_faster(plan_for(other, hardware, nodes), own)
+            if _is_much_faster(plan_for(other, hardware, nodes, baseline=run), own)
         }
         if not faster:
             continue
         sized = replace(hardware, memory=choices.member_memory())
-        plans = (plan_for(other, sized, nodes) for other in faster.values())
+        plans = (plan_for(other, sized, nodes, baseline=run) for other in faster.values())
         if best := preferred([plan for plan in plans if plan.fits]):
             link = "" if choices.upload else " (assumed; see `murmura new PATH --upload RATE`)"
             dense = " (without experts)" if loses_experts(run) else ""

@@ -82,7 +82,7 @@ def plans(
         if (wanted := info_of(other.mode).nodes_to_start(other)) > nodes:
             impossible.append(f"{other.mode}: needs at least {wanted} machines")
         else:
-            planned.append(plan_for(other, hardware, nodes))
+            planned.append(plan_for(other, hardware, nodes, baseline=run))
     result = Planned(hardware.alone_samples_per_second(run), tuple(planned), tuple(impossible))
     shares_work = info_of(run.mode).shares_work(run)
     return _with_curve(result, run, hardware, nodes) if shares_work else result

@@ -75,12 +75,21 @@ def scaling_of(run: RunSpec, hardware: Hardware, nodes: int) -> Scaling:
     return scaling
 
 
-def plan_for(run: RunSpec, hardware: Hardware, nodes: int) -> Plan:
-    """Return a run's estimate with its memory, and its gain over one machine."""
+def plan_for(
+    run: RunSpec, hardware: Hardware, nodes: int, *, baseline: RunSpec | None = None
+) -> Plan:
+    """Return a run's estimate with its memory, and its gain over one machine.
+
+    Args:
+      baseline: what that machine trains, if not this run. A sample's cost can differ by mode.
+    """
     found = estimate(run, hardware, nodes)
-    times = found.samples_per_second / hardware.alone_samples_per_second(run)
+    alone = hardware.alone_samples_per_second(baseline or run)
+    times = found.samples_per_second / alone
     step = found.step
     speedup = step.efficiency * times if step else None
+    if found.scaling:
+        speedup = found.scaling.speedup * (hardware.alone_samples_per_second(run) / alone)
     combined = info_of(run.mode).node_forecast
     parts = (combined(run, nodes),) if combined else forecasts(run)
     placed = _placed(parts, hardware.memory)
@@ -98,7 +107,7 @@ def plan_for(run: RunSpec, hardware: Hardware, nodes: int) -> Plan:
         fits=all(fitting) if placed else None,
         utilization=step.utilization if step else None,
         limit=step.limit if step else None,
-        speedup=found.scaling.speedup if found.scaling else speedup,
+        speedup=speedup,
     )
 
 

@@ -7,6 +7,7 @@ Neither sends a further request before the time that the Hub has stated.
 
 from __future__ import annotations
 
+import logging
 import math
 import time
 from collections.abc import Callable, Generator, Iterator
@@ -17,6 +18,8 @@ from murmura.protocols.errors import DataError
 from murmura.protocols.shown import shown
 from murmura.swarm.hub.errors import HubError, explained, retry_after_s
 from murmura.swarm.model_files.extra import needs_extra
+
+log = logging.getLogger(__name__)
 
 _PAUSES_S: Final = (1.0, 4.0, 15.0, 60.0)
 _PROGRESS_S: Final = 10.0
@@ -102,8 +105,8 @@ class HubClient:
             self._limited_until_s = max(self._limited_until_s, time.monotonic() + asked_s)
             return False
         pause_s = max(pause_s, asked_s)
-        if self._say:
-            self._say(f"Retrying in {pause_s:.0f} s: {error}")
+        say = self._say or log.warning
+        say(f"Retrying in {pause_s:.0f} s: {error}")
         time.sleep(pause_s)
         return True
 

@@ -11,6 +11,7 @@ from murmura.node.cli.entry import run as cli
 from murmura.node.create.choices import Choices
 from murmura.node.create.drafting import draft_run
 from murmura.node.create.members import efficiency_advice
+from murmura.node.forecast.comparison import plans
 from murmura.node.forecast.equivalents import in_other_modes
 from murmura.node.forecast.hardware import GPU_FLOPS, FlopRate, Hardware
 from murmura.node.forecast.plan import estimate
@@ -155,3 +156,12 @@ def test_the_earlier_hooks_of_a_mode_give_the_same_estimate(mode, own_data):
     run = drafted(mode, own_data=own_data).run()
     hardware = Hardware(FlopRate.of_cpu(4))
     assert earlier.estimator(run, 4, hardware.speed(run)) == estimate(run, hardware, 4)
+
+
+def test_all_modes_are_compared_with_the_same_single_machine():
+    run = drafted(model=replace(DENSE, tied=True)).run()
+    found = plans(
+        run, ONE_CORE, nodes=3, upload_bytes_s=1e9, seconds=0, compute=FlopRate.stated([1])
+    )
+    baselines = [plan.samples_per_second / plan.times_one_machine for plan in found.plans]
+    assert baselines == pytest.approx([found.alone_samples_per_second] * 3)
