@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from murmura.node.create.choices import Choices
-from murmura.node.create.created_files import keep_sample, sample_folder, store_created
+from murmura.node.create.created_files import keep_sample, node_paths, sample_folder, store_created
 from murmura.node.create.draft import without_defaults
 from murmura.node.create.examples import reading_options
 from murmura.node.create.findings import Dataset
 from murmura.node.create.scaling_rules import context_for
 from murmura.node.errors import ConfigError
-from murmura.node.host.config import load
 from murmura.protocols.run.files import list_of
 from murmura.protocols.shown import counted
 from murmura.swarm.data.corpus.encoding import TokenEncoder
@@ -28,6 +28,7 @@ from murmura.swarm.data.shards.survey import (
     locate_shards,
     survey_shards,
 )
+from murmura.swarm.hub.client import Meter
 from murmura.swarm.tokenizers.loading import load_tokenizer
 
 if TYPE_CHECKING:
@@ -40,13 +41,18 @@ _READ_WHOLE: Final = frozenset(("json", "ndjson", "ndjson.gz"))
 
 
 def find_corpus(
-    place: str, choices: Choices, *, has_weights: bool, say: Callable[[str], None] | None = None
+    place: str,
+    choices: Choices,
+    *,
+    has_weights: bool,
+    say: Callable[[str], None] | None = None,
+    meter: Meter | None = None,
 ) -> Located | None:
     """Return the shards to train on, or None to read the data whole. Raises DataError."""
     if not choices.shards and (choices.shards is False or choices.needs_examples or has_weights):
         return None
     choice = Choice(split=choices.split)
-    corpus = locate_shards(place, choices.subset, choice, say)
+    corpus = locate_shards(place, choices.subset, choice, say, meter)
     if corpus is None and choices.shards:
         problem = (
             f"{place} has no training shards, or mostly other files: shards are Parquet, Arrow or"
@@ -71,7 +77,7 @@ def survey_corpus(
     found = _sample(corpus, choices, model, context)
     for line in (*_summary(found, context), *_skipped_files(corpus.choice)):
         say(line)
-    folder = store_created({SHARD_LIST: list_of(found.shards)})
+    folder = store_created({SHARD_LIST: list_of(found.shards)}, choices.state_dir)
     data = replace(found.data, shard_list=str(folder / SHARD_LIST))
     return Dataset(
         table=without_defaults(data),
@@ -93,7 +99,10 @@ def _sample(corpus: Located, choices: Choices, model: ModelFolder, context: int)
             held_out=choices.validation or 0.05,
             column=options.column or "text",
             encoding=options.encoding,
-            downloads=Downloads(sample_folder(load({}).paths), keep_sample),
+            downloads=Downloads(
+                sample_folder(node_paths(choices.state_dir)),
+                partial(keep_sample, state_dir=choices.state_dir),
+            ),
             subset=choices.subset,
         )
     except DataError as error:

@@ -14,7 +14,7 @@ from typing import Any
 
 from murmura.node.create.choices import DEFAULT_TOKENIZER, Choices
 from murmura.node.create.downloads import download_notes
-from murmura.node.create.draft import Commented, Draft
+from murmura.node.create.draft import Draft
 from murmura.node.create.hub import model_on_disk
 from murmura.node.create.sized_model import create_model
 from murmura.node.errors import ConfigError
@@ -22,10 +22,11 @@ from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import HubRevision, MixtureSpec
 from murmura.swarm.data.corpus.survey import DEFAULT_LIMITS, Limits
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.hub_repository import HubError
 from murmura.swarm.export.huggingface.precision import stored_dtype
 from murmura.swarm.files.hub_model import HubModel
 from murmura.swarm.files.weights import weights_digest
+from murmura.swarm.hub.client import HubClient
+from murmura.swarm.hub.errors import HubError
 from murmura.swarm.huggingface.causal_lm import outline
 from murmura.swarm.huggingface.causality import check_causal
 from murmura.swarm.huggingface.cutting import check_cut
@@ -38,6 +39,7 @@ from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.extra import needs_extra, quietly
 from murmura.swarm.model_files.folder import GGUF_SUFFIX, is_partial, weight_files
 from murmura.swarm.models.cut import cut_for
+from murmura.swarm.planning.tables import Commented
 
 
 def open_model_folder(choices: Choices, say: Callable[[str], None]) -> ModelFolder:
@@ -136,7 +138,7 @@ def _without_weights(choices: Choices, say: Callable[[str], None]) -> ModelFolde
         path = Path(tempfile.mkdtemp(prefix="murmura-model-"))
         stack.callback(shutil.rmtree, path, ignore_errors=True)
         try:
-            hub = HubModel.at(name, "", uses_token=True).pinned()
+            hub = HubModel.at(name, "", uses_token=True, client=HubClient(say=say)).pinned()
             hub.write_outline(path)
             model = ModelFolder(path, choices, HubRevision(name, hub.repository.revision))
         except DataError as error:
@@ -161,6 +163,7 @@ def _directory(choices: Choices, say: Callable[[str], None]) -> Path:
             context=choices.context,
             stages=choices.stages,
             experts=choices.moe,
+            state_dir=choices.state_dir,
         )
     path = Path(model_on_disk(choices.model, say)).expanduser().absolute()
     return unpack_gguf(path) if path.suffix == GGUF_SUFFIX else path

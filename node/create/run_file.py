@@ -9,37 +9,39 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from murmura.node.create.activations import with_activations
 from murmura.node.create.advice import advice_on
 from murmura.node.create.choices import Choices
 from murmura.node.create.conflicts import refuse_conflicts
-from murmura.node.create.copies import with_copies
 from murmura.node.create.corpus import find_corpus, survey_corpus
 from murmura.node.create.drafting import draft_run
 from murmura.node.create.examples import survey_examples
 from murmura.node.create.findings import Findings
 from murmura.node.create.fitting import fitted_draft
-from murmura.node.create.interval import with_interval
+from murmura.node.create.link import (
+    adapted_to_link,
+)
 from murmura.node.create.members import sized_for_members
-from murmura.node.create.method import with_method
 from murmura.node.create.owners import security_table
 from murmura.node.create.remote_experts import check_experts, with_hosts
 from murmura.node.errors import ConfigError
 from murmura.node.host.container import cores_available
-from murmura.node.modes import info_of
 from murmura.protocols.run.spec import RUN_BYTES_MAX
 from murmura.protocols.shown import shown
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.hub.client import Meter
 
 if TYPE_CHECKING:
     from murmura.node.create.model_folder import ModelFolder
 
 
-def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) -> str:
+def create_run_file(
+    pattern: str, choices: Choices, say: Callable[[str], None], meter: Meter | None = None
+) -> str:
     """Return a run file that is known to train, and `say` what it trains on. Raises NodeError.
 
     Args:
       pattern: a file, directory, glob or Hugging Face Hub dataset.
+      meter: limits the download of that dataset.
     """
     choices = choices.with_implied()
     refuse_conflicts(choices)
@@ -50,19 +52,12 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
         model = _open_model(choices, say)
         if model and choices.has_remote_experts:
             check_experts(model.spec)
-        found = _survey(pattern, choices, model, say)
+        found = _survey(pattern, choices, model, say, meter)
         draft = fitted_draft(choices, found, model, say) if model else draft_run(choices, found)
     except DataError as error:
         raise ConfigError(str(error)) from error
     draft = sized_for_members(draft, choices, found, say)
-    if choices.upload and choices.stages:
-        draft = with_activations(draft, choices, found, say)
-    elif choices.upload and choices.run_mode == "gossip":
-        draft = with_interval(draft, choices, found, say)
-    elif choices.upload and info_of(choices.run_mode).best_method:
-        draft = with_method(draft, choices, found, say)
-    if choices.stages > 1:
-        draft = with_copies(draft, choices, found, say)
+    draft = adapted_to_link(draft, choices, found, say)
     if model and choices.has_remote_experts:
         draft = with_hosts(draft, choices, say)
     if security:
@@ -101,11 +96,17 @@ def _open_model(choices: Choices, say: Callable[[str], None]) -> ModelFolder | N
 
 
 def _survey(
-    place: str, choices: Choices, model: ModelFolder | None, say: Callable[[str], None]
+    place: str,
+    choices: Choices,
+    model: ModelFolder | None,
+    say: Callable[[str], None],
+    meter: Meter | None,
 ) -> Findings:
-    if model and (corpus := find_corpus(place, choices, has_weights=model.has_weights, say=say)):
+    if model and (
+        corpus := find_corpus(place, choices, has_weights=model.has_weights, say=say, meter=meter)
+    ):
         data = survey_corpus(corpus, choices, model, say)
     else:
-        data = survey_examples(place, choices, model, say)
+        data = survey_examples(place, choices, model, say, meter)
     found = Findings(data=data, cores=cores_available())
     return replace(found, model=model.spec, has_weights=model.has_weights) if model else found
