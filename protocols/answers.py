@@ -49,18 +49,26 @@ class Answers:
 def answers_text(answers: Answers) -> str:
     """`12 of 12 taught rows right (28 more not asked); 0 of 4 held-out rows right`."""
     parts = [
-        f"{score.right:,} of {score.asked:,} {kind} rows right"
-        + (f", {score.undecided:,} undecided" if score.undecided else "")
-        + (f" ({score.rows - score.asked:,} more not asked)" if score.asked < score.rows else "")
+        score_text(score, f"{kind} rows right")
         for kind, score in (("taught", answers.taught), ("held-out", answers.held_out))
         if score is not None
     ]
-    if general := answers.general:
-        parts.append(
-            f"general knowledge: {general.known_before:,} of {general.asked:,} before tuning,"
-            f" {general.known:,} after"
-        )
+    if answers.general:
+        parts.append(f"general knowledge: {general_text(answers.general)}")
     return "; ".join(parts)
+
+
+def score_text(score: Score, right: str = "right") -> str:
+    """`8 of 12 right, 3 undecided (28 more not asked)`."""
+    return (
+        f"{score.right:,} of {score.asked:,} {right}"
+        + (f", {score.undecided:,} undecided" if score.undecided else "")
+        + (f" ({score.rows - score.asked:,} more not asked)" if score.asked < score.rows else "")
+    )
+
+
+def general_text(score: GeneralScore) -> str:
+    return f"{score.known_before:,} of {score.asked:,} before tuning, {score.known:,} after"
 
 
 def with_general(

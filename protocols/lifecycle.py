@@ -82,6 +82,8 @@ class PeersCounted:
 
     now_s: float
     count: int
+    others_left: bool = False
+    """All other members have left for good."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,6 +237,7 @@ class Lifecycle:
         self._since_s = now_s
         self._isolated_after_s = isolated_after_s
         self._lonely_since_s = now_s
+        self._redialled_s = now_s
         self._first = first
         self._peers = 0
         self._joined: Joined | None = None
@@ -317,5 +320,11 @@ class Lifecycle:
         lonely_s = event.now_s - self._lonely_since_s
         if self._first or self._state not in MAY_BE_ISOLATED or lonely_s < self._isolated_after_s:
             return []
+        if event.others_left and self._state is not LifecycleState.JOINING:
+            # A member that returns after all may be unable to dial this node.
+            if event.now_s < self._redialled_s + self._isolated_after_s:
+                return []
+            self._redialled_s = event.now_s
+            return [Redial()]
         reason = f"no peer for {lonely_s:.0f} s"
         return self._enter(LifecycleState.ISOLATED, event.now_s, reason, Redial())

@@ -132,6 +132,11 @@ class Pausing:
         self._asked = False
         self._until_unix_s = None
 
+    def minutes_until_allowed(self, minute: int) -> int:
+        """Return how long after this minute of the day the hours allow training."""
+        waits = (0 if h.contains(minute) else (h.begin - minute) % MINUTES for h in self._hours)
+        return min(waits, default=0)
+
     def observe(self, facts: Facts) -> str | None:
         """Record the current state. Return the reason for pausing, or None if the node may train."""
         self._look_at_load(facts)

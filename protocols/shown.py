@@ -47,6 +47,11 @@ def duration(seconds: float) -> str:
     return f"{whole} s"
 
 
+def size_text(byte_count: float) -> str:
+    """`4.9 MB`, `1.5 GB`: disk space or traffic, in the decimal units in which both are sold."""
+    return f"{byte_count / 1e9:,.1f} GB" if byte_count >= 1e9 else f"{byte_count / 1e6:.1f} MB"
+
+
 def listed(names: Sequence[str], most: int = 4) -> str:
     """Return `a, b and 7 more`."""
     more = f" and {len(names) - most:,} more" if len(names) > most else ""

@@ -23,6 +23,7 @@ from murmura.node.lifecycle.state import NodeLifecycle
 from murmura.node.machine.machine import Machine
 from murmura.node.machine.network import Network
 from murmura.node.machine.timekeeping import Timekeeping
+from murmura.node.monitoring.presence import Presence
 from murmura.node.p2pd.relay import Relay
 from murmura.node.participation.crediting import Crediting
 from murmura.node.participation.participation import Participation
@@ -113,6 +114,7 @@ def permanent_services(participation: Participation, punching: Punching) -> Iter
     yield participation.allowlist
     yield participation.joining
     yield participation.names
+    yield Presence(participation)
     yield Crediting(participation)
     yield Recording(participation)
     yield Completion(participation)

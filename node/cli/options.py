@@ -16,6 +16,7 @@ import click
 from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.host.hints import complete_hints
 from murmura.node.host.node_user import node_user
+from murmura.node.host.paths import Paths
 from murmura.protocols.ids import PeerID
 from murmura.protocols.shown import shown
 
@@ -167,10 +168,19 @@ def print_json(data: Any) -> None:
     click.echo(json.dumps(data, indent=2))
 
 
-def print_warnings(facts: dict[str, Any]) -> None:
-    """Remove the warnings from an export's facts, and print them on standard error."""
+def print_warnings(facts: dict[str, Any], paths: Paths | None = None) -> None:
+    """Remove the warnings from an export's facts, and print them on standard error.
+
+    If the command has named a run in `paths`, the exports that the warnings suggest name it too.
+    """
+    export = "`murmura export "
+    named = export
+    if paths is not None and paths.named_run:
+        from murmura.node.stored.catalogue import handle_of
+
+        named += f"{handle_of(paths, paths.named_run)} "
     for warning in facts.pop("warnings", ()):
-        print_note(warning)
+        print_note(warning.replace(export, named))
 
 
 def print_note(line: str) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 from statistics import fmean
 from typing import Any, Final
@@ -22,19 +22,16 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
-from murmura.node.cli.render import (
-    by_name,
-    experts_of,
-    problems_of,
-    samples_of,
-    section_of,
-    state_of,
-    status_lines,
-)
-from murmura.node.cli.stages import facts_of
+from murmura.node.cli.heat import heat_lines
+from murmura.node.cli.render import COLOURS, fact_lines, notice_text, resources_line, service_lines
 from murmura.node.errors import NodeError
 from murmura.node.host.hints import complete_hints
-from murmura.protocols.shown import counted, duration, shown_all
+from murmura.node.status_view.facts import Fact
+from murmura.node.status_view.figures import figure_text
+from murmura.node.status_view.notices import abridged
+from murmura.node.status_view.sections import Section, section_of
+from murmura.node.status_view.view import StatusView, view_of
+from murmura.protocols.shown import duration, listed, shown_all
 
 TURN_S: Final = 1.0
 SEEN_MAX: Final = 600
@@ -42,11 +39,10 @@ SEEN_MAX: Final = 600
 _BARS: Final = " ▁▂▃▄▅▆▇█"
 _ROWS_MAX: Final = 12
 _RUN_RATE: Final = "run_samples_per_second"
-_SHARED_LINES: Final = ("answers ", "accepted ", "amendment ", "bottleneck ", "advice ")
-"""Lines of the plain status that are shown as they are."""
+_NOTICES_MAX: Final = 2
 
 Ask = Callable[[], dict[str, Any]]
-Draw = Callable[[Mapping[str, Any], Mapping[str, Any]], RenderableType]
+Draw = Callable[[StatusView, Section], RenderableType]
 
 
 class Watched:
@@ -54,6 +50,7 @@ class Watched:
 
     def __init__(self) -> None:
         self.report: dict[str, Any] | None = None
+        self._view: StatusView | None = None
         self.gone = ""
         """Why the node does not answer, empty while it does."""
         self._gone_s = 0.0
@@ -64,8 +61,9 @@ class Watched:
     def saw(self, report: dict[str, Any]) -> None:
         """Record a status response."""
         self.report = shown_all(report)
+        self._view = view_of(report)
         self.gone = ""
-        section = self._section()
+        section = section_of(report)
         history = report.get("history")
         has_run_rate = history is not None and any(history.get(_RUN_RATE, ()))
         rate = _RUN_RATE if has_run_rate else "samples_per_second"
@@ -89,44 +87,28 @@ class Watched:
         if self.gone:
             since = duration(now_s - self._gone_s)
             parts.append(Text(f"no answer for {since}: {self.gone}", style="bold red"))
-        if self.report is None:
-            return Group(*parts, Text("waiting for the node; Ctrl-C ends this"))
         report = self.report
-        section = self._section()
-        parts.append(_headline(report))
-        parts += [
-            Text(f"! {complete_hints(reason)}", style="yellow") for reason in problems_of(report)
-        ]
-        parts += [Text(f"! {warning}", style="yellow") for warning in section.get("warnings", ())]
-        parts.append(_figures(report, section))
+        view = self._view
+        if report is None or view is None:
+            return Group(*parts, Text("waiting for the node; Ctrl-C ends this"))
+        section = section_of(report)
         curve_width = max(10, width - 35)
-        parts += [
+        if draw := _MAPS.get(view.mode):
+            swarm = draw(view, section)
+        else:  # a mode without a picture shows the values that it declares
+            lines = service_lines(view.mode, dict(section)) if section else ()
+            swarm = Group(*map(Text, lines), _members(view, section))
+        resources = resources_line(report["resources"], report["limits"])
+        return Group(
+            *parts,
+            *_heading(view),
+            _tiles(view, section),
             _curve("loss", self._loss, curve_width),
             _curve(self._rate_name, self._rate, curve_width),
-        ]
-        for label, sample in samples_of(section):
-            parts.append(
-                Text.assemble(
-                    (f"sample {label}", "dim"),
-                    (f"{sample['prompt']} ", "dim"),
-                    sample["text"],
-                    (f" (step {sample['step']:,})", "dim"),
-                )
-            )
-        lines = list(status_lines(report, everything=True))
-        parts += [Text(line) for line in lines if line.startswith(_SHARED_LINES)]
-        draw = _MAPS.get(report["run"]["mode"], _no_map)
-        parts.append(Panel(draw(report, section), title="swarm", box=box.ROUNDED))
-        # The first lines of the plain status are the headline above.
-        rest = [line for line in lines if line.startswith(("resources", "address"))]
-        parts += [Text(line, style="dim", overflow="ellipsis", no_wrap=True) for line in rest[:2]]
-        return Group(*parts)
-
-    def _section(self) -> dict[str, Any]:
-        if self.report is None:
-            return {}
-        found: dict[str, Any] = self.report["services"].get(self.report["run"]["mode"], {})
-        return found
+            *_facts(view),
+            Panel(swarm, title="swarm", box=box.ROUNDED),
+            Text(resources, style="dim", overflow="ellipsis", no_wrap=True),
+        )
 
 
 def watch(ask: Ask, console: Console | None = None) -> int:
@@ -161,68 +143,50 @@ def sparkline(values: Sequence[float], width: int) -> str:
     return "".join(_BARS[1 + round((value - low) / span * (len(_BARS) - 2))] for value in values)
 
 
-def _headline(report: Mapping[str, Any]) -> Text:
-    run = report["run"]
-    state, detail = state_of(report)
-    finished = section_of(report).get("finished")
-    return Text.assemble(
-        (run["name"] or "(not fetched yet)", "bold"),
-        f"  {run['mode'] or ''} {run['run_id'][:8]}  ",
-        ("finished  " if finished and state != "finished" else "", "bold green"),
-        (state, "green" if report["healthy"] else "yellow"),
-        detail,
+def _heading(view: StatusView) -> Iterator[Text]:
+    activity = view.activity
+    yield Text.assemble(
+        (view.run_name, "bold"),
+        f"  {view.mode} {view.run_id}  ",
+        (
+            "finished  " if activity.is_finished and activity.word != "finished" else "",
+            "bold green",
+        ),
+        (activity.word, COLOURS[activity.tone]),
+        complete_hints(activity.detail),
     )
+    for notice in abridged(view.notices, _NOTICES_MAX):
+        yield Text(f"! {notice_text(notice)}", "red" if notice.kind == "problem" else "yellow")
 
 
-def _figures(report: Mapping[str, Any], section: Mapping[str, Any]) -> Columns:
-    steps = f" of {section['steps']:,}" if section.get("steps") else ""
-    facts = [
-        ("step", f"{_figure(section.get('step'))}{steps}"),
-        ("loss", _figure(section.get("loss"))),
-        ("validation loss", _held_out(report, section)),
-        ("samples/s", _figure(section.get("samples_per_second"))),
-        ("peers", _figure(section.get("peers"))),
-        ("left", _left(report)),
-        ("role", str(section.get("role") or "-")),
-    ]
-    if (speedup := section.get("speedup")) is not None:
-        facts.append(("throughput", f"{speedup:.1f}x"))
-    if section.get("local_batch"):
-        facts.append(("local batch", _figure(section["local_batch"])))
-        facts.append(("round", f"{section['round_seconds']:.1f} s"))
-    if (best := section.get("best_held_out_loss")) is not None:
-        facts.append(("initial loss", _figure(section["initial_held_out_loss"])))
-        facts.append(("best loss", f"{_figure(best)} at {section['best_step']:,}"))
-    cells = [Text.assemble((f"{name} ", "dim"), (value, "bold")) for name, value in facts]
-    waits = section.get("waiting_for")
-    if waits and not section.get("finished"):
-        cells.append(Text.assemble(("waiting for ", "dim"), str(waits)))
+def _tiles(view: StatusView, section: Section) -> Columns:
+    tiles = [*((tile.label, tile.text) for tile in view.tiles), ("role", section.get("role"))]
+    cells = [Text.assemble((f"{label} ", "dim"), (text or "-", "bold")) for label, text in tiles]
     return Columns(cells, padding=(0, 3))
 
 
-def _left(report: Mapping[str, Any]) -> str:
-    left_s = report["run"].get("seconds_left")
-    return "-" if left_s is None else duration(left_s)
+def _facts(view: StatusView) -> Iterator[Text]:
+    if waits := view.activity.waiting_for:
+        yield Text.assemble(("waiting for ", "dim"), complete_hints(waits))
+    for sample in view.samples:
+        yield Text.assemble(
+            (f"sample {sample.prefix}{sample.prompt} ", "dim"),
+            sample.text,
+            (f" (step {sample.step:,})", "dim"),
+        )
+    facts = (
+        Fact("computing", view.computing),
+        Fact("answers", view.answers),
+        *view.work,
+        *view.findings,
+        Fact("accepted", view.accepted),
+        *view.membership,
+    )
+    yield from map(Text, fact_lines(facts))
 
 
-def _held_out(report: Mapping[str, Any], section: Mapping[str, Any]) -> str:
-    """Return the validation loss, with the step since which it is known."""
-    loss = section.get("held_out_loss")
-    history = report.get("history")
-    if loss is None or history is None:
-        return _figure(loss)
-    newest = history["held_out_loss"][-1:]
-    steps = zip(history["step"], history["held_out_loss"], strict=True)
-    since = next((step for step, value in steps if [value] == newest), None)
-    return _figure(loss) if since is None else f"{_figure(loss)} at {since:,}"
-
-
-def _figure(value: Any) -> str:
-    if value is None:
-        return "-"
-    if isinstance(value, float):
-        return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.4g}"
-    return f"{value:,}" if isinstance(value, int) else str(value)
+def _figure(value: float | None) -> str:
+    return figure_text(value) or "-"
 
 
 def _curve(name: str, values: Sequence[float], width: int) -> Text:
@@ -232,41 +196,43 @@ def _curve(name: str, values: Sequence[float], width: int) -> Text:
     )
 
 
-def _stages(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:
+def _members(view: StatusView, section: Section) -> RenderableType:
+    if not (labels := [member.label for member in view.members.others]):
+        return Text(view.members.summary, "dim")
+    return Text.assemble(("with ", "dim"), listed(labels, _ROWS_MAX))
+
+
+def _stages(view: StatusView, section: Section) -> RenderableType:
+    if not view.stages:
+        return _members(view, section)
     table = Table(box=box.SIMPLE, expand=True)
-    columns = []
-    for stage, count in enumerate(section.get("members_by_stage", ())):
-        table.add_column(f"stage {stage}", style="" if count else "red")
-        held = [row for row in section.get("members", ()) if row["stage"] == stage]
-        columns.append([_peer(row["peer_id"], report) for row in held] or [Text("nobody", "red")])
-    if not columns:
-        return Text("no member yet")
-    if rows := section.get("stages"):
-        table.add_row(*(Text("\n".join(facts_of(row)), "dim") for row in rows))
-    for row in range(min(_ROWS_MAX, max(map(len, columns)))):
-        table.add_row(*[column[row] if row < len(column) else "" for column in columns])
+    for stage in view.stages:
+        table.add_column(f"stage {stage.number}", style="" if stage.hosts else "red")
+    table.add_row(*(Text("\n".join(f.text for f in stage.facts), "dim") for stage in view.stages))
+    hosts = ([_peer(peer, view) for peer in stage.hosts[:_ROWS_MAX]] for stage in view.stages)
+    table.add_row(*(Text("\n").join(names or [Text("nobody")]) for names in hosts))
     return table
 
 
-def _neighbours(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:
+def _neighbours(view: StatusView, section: Section) -> RenderableType:
     table = Table(box=box.SIMPLE, expand=True)
     for name in ("neighbour", "received", "rejected", "delivered", "last model"):
         table.add_column(name, justify="left" if name == "neighbour" else "right")
-    for row in section.get("members", ())[:_ROWS_MAX]:
+    rows = {row["peer_id"]: row for row in section.get("members", ())}
+    for member in [each for each in view.members.others if each.takes_part][:_ROWS_MAX]:
+        row = rows[member.peer_id]
         last_s = row.get("last_model_seconds")
         table.add_row(
-            _peer(row["peer_id"], report),
+            Text(member.label),
             *(_figure(row.get(key)) for key in ("models", "refused", "pushes_taken")),
             "-" if last_s is None else f"{last_s:.0f} s ago",
         )
-    return table if table.row_count else Text("no neighbour yet")
+    return table if table.row_count else _members(view, section)
 
 
-def _experts(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:
+def _experts(view: StatusView, section: Section) -> RenderableType:
     if "table" not in section:
-        return Text("no expert yet")
-    from murmura.node.cli.heat import heat_lines
-
+        return _members(view, section)
     alive = section.get("experts_alive")
     hosted = section.get("experts_hosted")
     head = f"{_figure(alive)} of {_figure(section['experts'])} alive, {_figure(hosted)} here"
@@ -274,54 +240,20 @@ def _experts(report: Mapping[str, Any], section: Mapping[str, Any]) -> Renderabl
     return Group(Text(head), *[Text(line, no_wrap=True) for line in lines])
 
 
-def _averaging(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:
-    rows = section.get("fragments", ())
-    if not rows:
-        return Text("training has not started yet")
-    parts = [
-        f"part {n + 1} of the model" if len(rows) > 1 else "the model" for n in range(len(rows))
-    ]
-    lines = [Text(f"{part} {_averaged(row)}") for part, row in zip(parts, rows, strict=True)]
-    names = report["network"].get("names") or {}
-    peers = by_name((row["peer_id"] for row in section.get("members", ())), names)
-    members = [_peer(peer, report) for peer in peers[:_ROWS_MAX]]
-    if len(peers) > _ROWS_MAX:
-        members.append(Text(f"and {len(peers) - _ROWS_MAX} more", "dim"))
-    company = Columns([Text("with", "dim"), *members], padding=(0, 2))
-    return Group(*lines[:_ROWS_MAX], company if members else Text("no other members", "dim"))
+def _averaging(view: StatusView, section: Section) -> RenderableType:
+    lines = [Text(f"{part.label}: {part.text}") for part in view.averaging[:_ROWS_MAX]]
+    return Group(*lines, _members(view, section))
 
 
-def _averaged(row: Mapping[str, Any]) -> str:
-    step = row["averaged_at_step"]
-    since = row["steps_not_averaged"]
-    facts = [f"was last averaged at step {step:,}" if step else "has not been averaged yet"]
-    facts += [f"{counted(since, 'local step')} since"] if since and step else []
-    facts += [] if row["round"] == "none" else ["averaging now"]
-    return "; ".join(facts)
-
-
-def _library(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:
-    if "experts" not in section:
-        return Text("no expert yet")
-    return Group(*map(Text, experts_of(section)))
-
-
-def _no_map(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:
-    rows: Iterator[str] = status_lines(dict(report), everything=True)
-    return Group(*[Text(line) for line in rows])
-
-
-_MAPS: Final[dict[str | None, Draw]] = {
+_MAPS: Final[dict[str, Draw]] = {
     "pipeline": _stages,
     "gossip": _neighbours,
     "collective": _averaging,
     "moe": _experts,
-    "routed": _library,
+    "routed": _members,
 }
 
 
-def _peer(peer: str, report: Mapping[str, Any]) -> Text:
-    """Return a peer's display name or ID suffix; our own in bold."""
-    name = (report["network"].get("names") or {}).get(peer) or peer[-8:]
-    own = peer == report["node"]["peer_id"]
-    return Text(f"{name} (here)", "bold") if own else Text(name)
+def _peer(peer: str, view: StatusView) -> Text:
+    name = view.members.name_of(peer)
+    return Text(f"{name} (here)", "bold") if peer == view.members.own_id else Text(name)

@@ -40,6 +40,7 @@ from murmura.node.run.forecast import check_fits, forecasts, memory_free_bytes
 from murmura.node.run.membership import Membership, resolve
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.run import RunSpec
+from murmura.protocols.shown import size_text
 from murmura.swarm.hosting.device_names import MPS, device_names
 from murmura.swarm.system.readings import available_memory_bytes
 
@@ -191,11 +192,11 @@ def _disk(config: NodeConfig, paths: Paths, spec: RunSpec | None) -> Finding:
     free = shutil.disk_usage(paths.state_dir).free
     largest = max((part.memory_bytes for part in forecasts(spec)), default=0) if spec else 0
     wanted = max(DISK_FREE_MIN_BYTES, (config.checkpoints_kept + 1) * largest)
-    hint = f"free disk space, lower `checkpoints_kept`, or use another disk with --state-dir; {wanted >> 20} MB are needed"
+    hint = f"free disk space, lower `checkpoints_kept`, or use another disk with --state-dir; {size_text(wanted)} are needed"
     taken = sum(map(checkpoint_bytes, paths.state_dir.glob("runs/*")))
-    said = f"{free >> 20} MB are free"
+    said = f"{size_text(free)} are free"
     if taken:
-        said += f"; checkpoints take {taken >> 20} MB, of which `murmura checkpoints delete RUN` frees some"
+        said += f"; checkpoints take {size_text(taken)}, of which `murmura checkpoints delete RUN` frees some"
     return Finding("disk space", free >= wanted, said, hint)
 
 

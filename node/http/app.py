@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from importlib import resources
 from typing import Any, Final
 
@@ -15,6 +15,7 @@ from werkzeug.exceptions import HTTPException
 
 from murmura.node.http.access import Access, Asked
 from murmura.node.http.metrics import Metrics
+from murmura.node.status_view.view import view_of
 
 log = logging.getLogger(__name__)
 
@@ -156,7 +157,8 @@ def _for_people(app: QuartTrio, shown: Shown, cookie: str) -> None:
 
     @app.get("/api/status")
     async def status() -> Response:
-        return _json(shown.status())
+        report = shown.status()  # already redacted, so that the view cannot reveal more
+        return _json(report | {"view": asdict(view_of(report))})
 
     @app.get("/api/history")
     async def history() -> Response:

@@ -28,6 +28,8 @@ _PUBLIC_TEXT: Final = frozenset(
         "addresses",
         "reachable",
         "relayed_peers",
+        "awaited",
+        "direction",
         "line",
         "round",
         "part",

@@ -5,13 +5,14 @@ Names have their own DHT key, because earlier releases reject member records wit
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final
 
 import trio
 
 from murmura.node.machine.machine import Machine
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.names import name_bytes, name_untrusted
+from murmura.protocols.names import name_bytes, name_problem, name_untrusted
 
 LOOK_FIRST_S: Final = 5.0
 LOOK_EVERY_S: Final = 120.0
@@ -38,9 +39,7 @@ class Names:
             await machine.directory.announce(self._key, name_bytes(machine.config.name), LIFETIME_S)
         while True:
             records = await machine.directory.look_up(self._key)
-            found = {record.peer: name_untrusted(record.value) for record in records}
-            known = self.known | {peer: name for peer, name in found.items() if name}
-            self.known = dict(list(known.items())[-NAMES_MAX:])
+            self.learn({record.peer: name_untrusted(record.value) for record in records})
             await trio.sleep(pause_s * machine.rng.uniform(0.8, 1.2))
             pause_s = min(LOOK_EVERY_S, 2 * pause_s)
 
@@ -49,6 +48,11 @@ class Names:
 
     def status(self) -> dict[str, Any]:
         return {"known": len(self.known)}
+
+    def learn(self, names: Mapping[PeerID, str]) -> None:
+        """Keep the valid ones of the names that peers have given themselves."""
+        valid = {peer: name for peer, name in names.items() if name and not name_problem(name)}
+        self.known = dict(list((self.known | valid).items())[-NAMES_MAX:])
 
     def name_of(self, peer: PeerID) -> str:
         return self.known.get(peer, peer.short)

@@ -51,6 +51,13 @@ class Allowance:
             self._writer(self._write)
         return self._rates.is_exhausted
 
+    def available_unix_s(self, now_unix_s: float) -> float:
+        """Return when traffic is allowed: now, or at the start of the next month."""
+        if not self._rates.is_exhausted:
+            return now_unix_s
+        today = time.localtime(now_unix_s)
+        return time.mktime((today.tm_year, today.tm_mon + 1, 1, 0, 0, 0, 0, 0, -1))
+
     def status(self) -> dict[str, Any]:
         return {"month_bytes": self._used_bytes, "month_bytes_max": self._bytes_max}
 

@@ -95,10 +95,13 @@ class PausingService:
 
     def status(self) -> dict[str, Any]:
         until = self._core.kept.until_unix_s
+        needs_resume = self._core.kept.asked and until is None
         return {
             "paused": self._because is not None,
             "reason": self._because,
             "until": utc_text(until) if until is not None else None,
+            "needs_resume": needs_resume,
+            "seconds_left": self._seconds_left() if self._because and not needs_resume else None,
             **(self._allowance.status() if self._allowance else {}),
         }
 
@@ -120,6 +123,16 @@ class PausingService:
         return {**self.status(), "was_paused": was_paused, "delay": self._lifecycle.delay or None}
 
     # --- helpers ---
+
+    def _seconds_left(self) -> int | None:
+        """Return how long the request, the allowance and the hours keep the node paused, if they do."""
+        now_s = unix_s()
+        end_s = self._allowance.available_unix_s(now_s) if self._allowance else now_s
+        end_s = max(end_s, self._core.kept.until_unix_s or 0.0)
+        end = time.localtime(end_s)
+        if minutes := self._core.minutes_until_allowed(60 * end.tm_hour + end.tm_min):
+            end_s = time.mktime((*end[:4], end.tm_min + minutes, 0, 0, 0, -1))
+        return round(end_s - now_s) if end_s > now_s else None
 
     async def _read_rival(self) -> None:
         if self._config.yields_to_programs:

@@ -60,6 +60,8 @@ class NodeLifecycle:
         """The drain is for a pause: the process re-executes unless told to exit meanwhile."""
         self.delay = ""
         """Why a node that has drained does not start again yet."""
+        self.others_left = False
+        """All other members have left for good, so having no peer is not a fault."""
         self.leave_asked = trio.Event()
         self.redial = trio.Event()
         """Set to redial all known peers now. The joining service then replaces the event."""
@@ -110,7 +112,7 @@ class NodeLifecycle:
 
     def peers_counted(self, count: int) -> None:
         """Report the live connection count. Called periodically, as isolation raises no event."""
-        self._handle(PeersCounted(trio.current_time(), count))
+        self._handle(PeersCounted(trio.current_time(), count, self.others_left))
 
     def paused(self, reason: str) -> None:
         """Report that the node is paused. Called repeatedly, even if nothing has changed."""

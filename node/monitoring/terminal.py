@@ -6,6 +6,7 @@ Programs should read `murmura status` instead.
 
 from __future__ import annotations
 
+import logging
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
@@ -15,13 +16,18 @@ import trio
 
 from murmura.node.host.config import Effective
 from murmura.node.host.hints import complete_command, complete_hints
+from murmura.node.monitoring.status import build_status
 from murmura.node.participation.participation import Participation
 from murmura.node.run.join_command import JoinCommand
+from murmura.node.status_view.notices import abridged
+from murmura.node.status_view.view import StatusView, view_of
 from murmura.node.stored.catalogue import handle_of
 from murmura.protocols.answers import answers_text
 from murmura.protocols.lifecycle import LifecycleState
-from murmura.protocols.shown import duration, shown
+from murmura.protocols.shown import counted, duration, shown
 from murmura.swarm.mode import Progress
+
+log = logging.getLogger(__name__)
 
 FIRST_S: Final = 3.0
 PAUSE_MAX_S: Final = 60.0
@@ -40,29 +46,33 @@ def replaces_log(effective: Effective) -> bool:
     return sys.stdout.isatty() and sys.stderr.isatty() and not asked
 
 
-def progress_line(progress: Progress, left_s: float | None) -> str:
+def progress_line(view: StatusView) -> str:
     """Return a one-line summary of the training progress."""
-    return " · ".join(_facts(progress, left_s))
+    idle = view.activity.idle_reason
+    facts = [f"not training yet: {idle}"] if idle else _facts(view)
+    return " · ".join(filter(None, (*facts, view.computing)))
 
 
-def _facts(progress: Progress, left_s: float | None) -> Iterator[str]:
-    if progress.step is not None:
-        yield f"step {progress.step:,}" + (f" of {progress.steps:,}" if progress.steps else "")
-    if progress.loss is not None:
-        yield f"loss {progress.loss:.3f}"
-    if progress.held_out_loss is not None:
-        yield f"validation loss {progress.held_out_loss:.3f}"
-    if progress.samples_per_second is not None:
-        yield f"{progress.samples_per_second:.3g} samples/s"
-    others = max(0, progress.peers - 1)
-    yield "alone" if not others else f"with {others} other{'s' if others > 1 else ''}"
-    if others and progress.speedup is not None:
-        yield f"{progress.speedup:.1f}x this machine alone"
-    if progress.problems:
-        yield shown(progress.problems[0])
-    elif progress.waiting_for:
-        yield f"waiting for {shown(progress.waiting_for)}"
-        if left_s and progress.step:
+def _facts(view: StatusView) -> Iterator[str]:
+    figures = view.figures
+    if figures.step is not None:
+        yield f"step {figures.step:,}" + (f" of {figures.steps:,}" if figures.steps else "")
+    if figures.loss is not None:
+        yield f"loss {figures.loss:.3f}"
+    if figures.validation_loss is not None:
+        yield f"validation loss {figures.validation_loss:.3f}"
+    if figures.samples_per_second is not None:
+        yield f"{figures.samples_per_second:.3g} samples/s"
+    others = (figures.members or 1) - 1
+    yield f"with {counted(others, 'other')}" if others else "alone"
+    if others and figures.speedup is not None:
+        yield f"{figures.speedup:.1f}x this machine alone"
+    left_s = view.activity.seconds_left
+    if problems := [notice.text for notice in view.notices if notice.kind == "problem"]:
+        yield from problems
+    elif view.activity.waiting_for:
+        yield f"waiting for {view.activity.waiting_for}"
+        if left_s and figures.step:
             yield f"{duration(left_s)} of training left"
     elif left_s is not None:
         yield f"{duration(left_s)} left"
@@ -137,7 +147,7 @@ async def show(participation: Participation, *, stays: bool = True) -> None:
     for line in first_lines(participation.join_command()):
         _say(line)
     pause_s = FIRST_S
-    last = ""
+    last: list[str] = []
     while True:
         await trio.sleep(pause_s)
         progress = participation.progress()
@@ -166,19 +176,23 @@ async def show(participation: Participation, *, stays: bool = True) -> None:
             )
             await _retract(participation, progress.warnings)
             return
-        is_loading = progress.step is None or (is_preparing and not progress.step)
-        begun = progress.waiting_for or not is_loading
-        line = (
-            progress_line(progress, participation.curves.seconds_left)
-            if begun
-            else f"not training yet: {shown(machine.lifecycle.snapshot.reason)}"
-        )
-        if (task := machine.long_task()) is not None:
-            line += f" · {task}"
-        if line != last:
-            _say(line)
-        last = line
+        lines = _progress_lines(participation)
+        for line in lines:
+            if line not in last:
+                _write(line)
+        last = lines
         pause_s = min(PAUSE_MAX_S, 1.5 * pause_s)
+
+
+def _progress_lines(participation: Participation) -> list[str]:
+    """Return the progress and the members' problems. The log shows this node's own warnings."""
+    try:
+        view = view_of(build_status(participation, now_unix_s=participation.machine.clock.unix_s()))
+    except Exception:  # a fault in a plug-in's status must not stop the node
+        log.exception("the progress cannot be shown")
+        return []
+    reported = abridged((notice for notice in view.notices if notice.kind == "member"), most=3)
+    return [complete_hints(progress_line(view)), *(notice.text for notice in reported)]
 
 
 async def _retract(participation: Participation, warnings: tuple[str, ...]) -> None:
@@ -194,6 +208,10 @@ async def _retract(participation: Participation, warnings: tuple[str, ...]) -> N
 
 
 def _say(text: str) -> None:
+    _write(complete_hints(text))
+
+
+def _write(text: str) -> None:
     with suppress(OSError):  # the terminal may be closed
-        sys.stdout.write(f"{complete_hints(text)}\n")
+        sys.stdout.write(f"{text}\n")
         sys.stdout.flush()

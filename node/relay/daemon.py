@@ -35,6 +35,7 @@ from murmura.protocols.relay_access import (
     token_from_text,
 )
 from murmura.protocols.schema import SchemaError
+from murmura.protocols.shown import size_text
 from murmura.swarm.calls import Rates
 
 log = logging.getLogger(__name__)
@@ -109,7 +110,7 @@ async def _report(host: P2pdHost, services: RelayServices) -> None:
         counters = services.circuits.status()
         supervisor.status(
             f"peers: {len(await host.peers())}, circuits: {counters['circuits']},"
-            f" relayed: {counters['bytes'] / 1e6:,.0f} MB"
+            f" relayed: {size_text(counters['bytes'])}"
         )
         supervisor.alive()
         await trio.sleep(_HEARTBEAT_S)

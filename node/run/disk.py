@@ -37,10 +37,6 @@ def tree_bytes(path: Path) -> int:
     return 0
 
 
-def size_text(byte_count: int) -> str:
-    return f"{byte_count / 1e9:,.1f} GB" if byte_count >= 1e9 else f"{byte_count / 1e6:.1f} MB"
-
-
 def stored_spec(folder: Path, run_id: RunID) -> RunSpec | None:
     """Return the original run in a run's directory; None if it is missing or damaged."""
     try:

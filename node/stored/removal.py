@@ -14,12 +14,13 @@ from murmura.node.control.client import running_status
 from murmura.node.errors import BusyError, NodeError
 from murmura.node.host.paths import Paths
 from murmura.node.run import model_store
-from murmura.node.run.disk import checkpoint_bytes, size_text
+from murmura.node.run.disk import checkpoint_bytes
 from murmura.node.run.file_places import MODEL
 from murmura.node.run.in_use import reserving
 from murmura.node.run.last_run import forget_run, last_data_of
 from murmura.node.stored.catalogue import Entry, catalogue, generated_files
 from murmura.node.team.store import Teams
+from murmura.protocols.shown import size_text
 from murmura.swarm.state.checkpoint import Checkpoint
 from murmura.swarm.state.start import FETCHED, checkpoints_for
 

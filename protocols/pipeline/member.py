@@ -89,7 +89,7 @@ from murmura.protocols.pipeline.view import (
     unpack_ids,
 )
 
-NO_MAJORITY: Final = "no majority"
+NO_MAJORITY: Final = "a majority"
 _ANYBODY_SENDS: Final = (JoinWanted, WorkWanted, Evaluated, RecordsWanted, Records)
 """These do not show that a member is alive: a restarted node sends them too, although its former incarnation has ended."""
 
@@ -861,9 +861,11 @@ class Ledger:
             return []
         contact = self._sources.next_contact()
         if contact is None:
-            self.waiting_because = "knows no member of the run yet"
+            self.waiting_because = "contact with a member of the run"
             return []
-        self.waiting_because = "looking for the leader" if self.observer else "asking to join"
+        self.waiting_because = (
+            "contact with the leader" if self.observer else "admission to the run"
+        )
         step = self.record.step + 1 if self.record is not None else 0
         question = WorkWanted(step, 0, b"") if self.observer else self._join_wanted()
         return [Send(contact, question)]

@@ -92,7 +92,7 @@ from murmura.protocols.pipeline.view import (
 
 TERM_GAP: Final = 1024
 """The gap in record indices between two terms. It exceeds how far any member can be ahead of the newest known record."""
-INCOMPLETE: Final = "no step is complete"
+INCOMPLETE: Final = "a complete step"
 _PRESENT_BEATS: Final = 6
 """A peer counts as absent after this many heartbeat intervals of silence."""
 _TRY_SILENCES: Final = 4.0
@@ -155,7 +155,7 @@ class Restart:
     ) -> None:
         self.me = me
         self.phase = Phase.WAITING
-        self.waiting_because = "restarted from a checkpoint, looking for the other members"
+        self.waiting_because = "the other members, to resume from a checkpoint"
         self._incarnation = incarnation
         self._settings = settings
         self._rng = rng
@@ -290,7 +290,7 @@ class Restart:
         self.phase = Phase.JOINING
         self._told_by = told_by
         self._join_until_s = now_s + _JOIN_SILENCES * self._settings.silence_s
-        self.waiting_because = "the run is in progress: joining it as a new peer"
+        self.waiting_because = "admission as a new peer, because the run is in progress"
 
     def _ends(self, peer: PeerID, record: Record) -> bool:
         """Return whether this node's history loses to the one that a peer reports."""
@@ -376,7 +376,7 @@ class Restart:
     def _written(self, written: VoteWritten) -> list[Effect]:
         reply = self._replies.popleft()
         if not written.ok:
-            self.waiting_because = "the vote cannot be written to disk, so this node does not vote"
+            self.waiting_because = "a writable disk, without which this node cannot vote"
             return []
         if self.phase is Phase.DONE:
             return []
@@ -543,7 +543,7 @@ class Restart:
         silence_s = self._settings.silence_s
         due_s = self._last_came_s + resume_quorum.patience_silences(newer=plan.newer) * silence_s
         due_s = max(due_s, self._not_before_s) + rank * silence_s
-        self.waiting_because = f"agreeing with the others to resume from step {plan.step}"
+        self.waiting_because = f"the members to agree to resume from step {plan.step}"
         if now_s < due_s:
             return []
         if not resume_quorum.is_quorum:
@@ -604,7 +604,7 @@ class Restart:
             return dataclasses.replace(plan, newer=True)
         newest = max(by_step, default=None)
         if newest is None:
-            self.waiting_because = "no returning member has a checkpoint of this history"
+            self.waiting_because = "a returning member with a checkpoint of this history"
         else:
             there = {offer.stage for offer in by_step[newest].values()}
             absent = [stage for stage in range(self._settings.stages) if stage not in there]

@@ -51,7 +51,7 @@ class ResumeQuorum:
         mute = len(self.members) - len(away) - len([p for p in self.voting if p in self.members])
         unreadable = f", {mute} cannot read their vote files" if mute else ""
         return (
-            f"no majority: {len(away)} of {len(self.members)} members are missing{unreadable};"
+            f"a majority: {len(away)} of {len(self.members)} members are missing{unreadable};"
             f" `murmura run --new-epoch` resumes without them{_named(away)}"
         )
 

@@ -23,6 +23,7 @@ from murmura.swarm.collective.replica import history
 from murmura.swarm.collective.replica import replica as replica
 from murmura.swarm.state.checkpoint import FOLDER, scan
 from murmura.swarm.state.start import whole_starts
+from tests.node.cli.samples import progress_view
 from tests.node.losses import EXPLODED, inject_loss
 from tests.node.test_collective import finished, play, until
 from tests.node.test_final_model import export, measured_loss, start
@@ -118,7 +119,7 @@ def test_two_peers_train_each_sample_once_and_export_one_model(tmp_path, steps):
         status = await until(first, lambda status: status["speedup"])
         report = build_status(node, now_unix_s=0.0) | {"services": {"collective": status}}
         assert "x this machine alone; local batch" in "".join(status_lines(report))
-        assert "x this machine alone" in progress_line(first.progress(), None)
+        assert "x this machine alone" in progress_line(progress_view(first.progress(), None))
         statuses.extend(await finish(world, first, second))
         assert "x this machine alone" in end_lines(first.progress(), "run", 1.0, None)
 
@@ -240,7 +241,7 @@ def test_a_peer_on_standby_explains_it_follows_the_run_and_gets_the_model(tmp_pa
         (idle,) = (s.progress() for s in services if s.status()["standby_until_step"])
         assert (idle.resting, idle.problems, idle.samples_per_second) == (True, (), None)
         assert idle.step >= STEPS - 9
-        assert "the final model (on standby" in progress_line(idle, None)
+        assert "the final model (on standby" in progress_line(progress_view(idle, None))
         await finish(world, *services)
 
     play(tmp_path, script)

@@ -23,14 +23,14 @@ from murmura.node.host.clock import unix_s
 from murmura.node.host.hints import complete_hints
 from murmura.node.modes import info_of
 from murmura.node.run import model_store
-from murmura.node.run.disk import EARLIER, checkpoint_bytes, checkpoint_folders, size_text
+from murmura.node.run.disk import EARLIER, checkpoint_bytes, checkpoint_folders
 from murmura.node.stored.catalogue import Entry, catalogue, choose
 from murmura.node.stored.export import export_abandoned, export_runs
 from murmura.node.stored.removal import reserved
 from murmura.node.stored.runs import stored_runs
 from murmura.protocols.run import StartSpec
 from murmura.protocols.schema import encode
-from murmura.protocols.shown import duration, shown
+from murmura.protocols.shown import duration, shown, size_text
 from murmura.protocols.validation import Validation
 from murmura.swarm.mode_info import EXPORT_DTYPES, ExportOptions
 from murmura.swarm.state.checkpoint import (
@@ -260,7 +260,7 @@ def export_command(
         )
     else:
         facts = export_runs(path, runs, options, step=step, best=best)
-    print_warnings(facts)
+    print_warnings(facts, node.paths())
     if as_json:
         print_json({"schema_version": 1, **facts})
     else:
@@ -282,7 +282,7 @@ def delete_command(*, run: str, yes: bool, as_json: bool, node: ChosenNode) -> N
     chosen = choose(catalogue(paths), run, prefix_min=1)
     with reserved(paths, chosen):
         size = checkpoint_bytes(chosen.folder) + model_store.unshared_bytes(chosen.folder)
-        text = f"the checkpoints of {chosen.title}: {size / 1e6:,.1f} MB"
+        text = f"the checkpoints of {chosen.title}: {size_text(size)}"
         if not (yes or as_json):
             click.confirm(f"delete {text}?", abort=True)
         for path in checkpoint_folders(chosen.folder):

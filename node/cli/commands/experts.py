@@ -12,6 +12,7 @@ from murmura.node.cli.heat import heat_lines
 from murmura.node.cli.options import json_option, node_options, print_json, print_note, run_option
 from murmura.node.errors import NodeError
 from murmura.node.results.opening import open_result, result_errors
+from murmura.node.status_view.members import members_of, name_of
 from murmura.protocols.shown import counted, shown
 from murmura.swarm.export.result import HasExperts
 
@@ -100,13 +101,16 @@ def _list_hosted(node: ChosenNode, *, heat: bool, as_json: bool) -> None:
     if as_json:
         print_json({key: section[key] for key in ("grid", "layers", "table", "members")})
         return
-    for line in heat_lines(section) if heat else table_lines(section["table"]):
+    names = members_of(status).names
+    for line in heat_lines(section) if heat else table_lines(section["table"], names):
         click.echo(line)
 
 
-def table_lines(rows: Sequence[Mapping[str, Any]]) -> Sequence[str]:
+def table_lines(
+    rows: Sequence[Mapping[str, Any]], names: Mapping[str, str] | None = None
+) -> Sequence[str]:
     """Return one line for each expert."""
-    return _aligned(_COLUMNS, [_cells(row) for row in rows])
+    return _aligned(_COLUMNS, [_cells(row, names or {}) for row in rows])
 
 
 def _aligned(columns: Sequence[str], cells: Sequence[Sequence[str]]) -> list[str]:
@@ -117,9 +121,9 @@ def _aligned(columns: Sequence[str], cells: Sequence[Sequence[str]]) -> list[str
     ]
 
 
-def _cells(row: Mapping[str, Any]) -> tuple[str, ...]:
+def _cells(row: Mapping[str, Any], names: Mapping[str, str]) -> tuple[str, ...]:
     answering = [*row["hosts"], *row.get("replicas", ())]
-    host = "nobody" if not answering else ("here" if row["here"] else answering[0][-8:])
+    host = "nobody" if not answering else ("here" if row["here"] else name_of(answering[0], names))
     more = f" +{len(answering) - 1}" if len(answering) > 1 else ""
     age = row["age_seconds"]
     values = (

@@ -164,7 +164,7 @@ def command(
             _confirm_run(path, settings.paths)
             _confirm_replacing(path, settings.paths)
         answer = _export(result, path, options, force=force)
-    print_warnings(answer)
+    print_warnings(answer, settings.paths)
     start = answer.pop("start", None)
     if as_json:
         print_json(answer if start is None else answer | {"start": start})
@@ -198,7 +198,7 @@ def _push(
     with snapshot_path(paths) as scratch:
         path = scratch.with_name("model.safetensors")
         facts = _export(result, path, options, force=force)
-        print_warnings(facts)
+        print_warnings(facts, paths)
         message = f"Export step {facts['step']} of run {facts['run_id'][:8]}"
         url = repository.push(path if path.is_dir() else path.parent, message)
     return facts | {"path": None, "url": url}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import time
+from datetime import datetime
 from typing import Any, Final
 
 import click
@@ -65,9 +66,16 @@ def command(*, span: str | None, no_wait: bool, as_json: bool, node: ChosenNode)
         report = {"schema_version": 1, "waited": not no_wait, "seconds": seconds}
         print_json({**report, "until": answer["until"]})
     else:
-        until = f", until {answer['until'] or complete_hints('`murmura resume`')}"
+        until = f", until {_end(answer['until'])}"
         click.echo(f"pausing{until}" if no_wait else f"paused after {seconds} s{until}")
     return exit_codes.OK
+
+
+def _end(until: str | None) -> str:
+    """Describe the end of the pause, in local time."""
+    if until is None:
+        return complete_hints("`murmura resume`")
+    return f"{datetime.fromisoformat(until).astimezone():%Y-%m-%d %H:%M %Z}"
 
 
 def _wait_until_paused(node: ChosenNode) -> None:

@@ -13,13 +13,12 @@ from murmura.node.cli.options import json_option, node_options, print_json, prin
 from murmura.node.control.client import running_status
 from murmura.node.errors import BusyError, NodeError, file_error
 from murmura.node.host.paths import Paths
-from murmura.node.run.disk import size_text
 from murmura.node.run.last_run import last_run_of
 from murmura.node.stored.catalogue import Entry, catalogue, find_run
 from murmura.node.stored.pruning import Surplus, surplus_of
 from murmura.node.stored.removal import check_unshared, delete_path, losses, remove, reserved
 from murmura.node.stored.summary import summarize
-from murmura.protocols.shown import shown
+from murmura.protocols.shown import shown, size_text
 
 _yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 _dry_run_option = click.option("--dry-run", is_flag=True, help="Only say what would be deleted.")
@@ -134,8 +133,12 @@ def _cells(row: Mapping[str, Any]) -> tuple[str, ...]:
 
 
 def _result(row: Mapping[str, Any]) -> str:
-    if taught := (row["answers"] or {}).get("taught"):
-        return f"{taught['right']:,} of {taught['asked']:,} taught rows right"
+    """Prefer held-out rows. A run that has a validation loss is not judged by its training rows."""
+    answers = row["answers"] or {}
+    if score := answers.get("held_out"):
+        return f"{score['right']:,} of {score['asked']:,} held-out rows right"
+    if (score := answers.get("taught")) and row["validation_loss"] is None:
+        return f"{score['right']:,} of {score['asked']:,} taught rows right"
     loss = row["validation_loss"]
     return "-" if loss is None else f"validation loss {loss:.3f}"
 

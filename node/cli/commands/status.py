@@ -11,13 +11,13 @@ from typing import Any
 import click
 
 from murmura.node import exit_codes
-from murmura.node.cli.activity import remote_activity
 from murmura.node.cli.chosen_node import ChosenNode
-from murmura.node.cli.contributions import contributions_text
 from murmura.node.cli.options import json_option, node_options, print_json
 from murmura.node.control.client import ControlClient
 from murmura.node.errors import ControlError, NotRunningError
 from murmura.node.light.ask import status_of
+from murmura.node.status_view.activity import remote_activity
+from murmura.node.status_view.contributions import contributions_text
 from murmura.protocols.shown import shown
 
 _WATCH_S = 1.0

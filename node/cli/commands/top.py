@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from murmura.node import exit_codes
-from murmura.node.cli.activity import remote_activity
 from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.cli.options import json_option, node_options, print_json
 from murmura.node.errors import NotRunningError
 from murmura.node.light.ask import Asker
+from murmura.node.status_view.remote import NodeRow, rows_of
 from murmura.protocols.ids import PeerID
 from murmura.protocols.invite import check_address, dial_problem
 from murmura.protocols.shown import duration, shown
@@ -156,7 +156,8 @@ class Speed:
 
 def table_lines(rows: Sequence[Row], speeds: dict[str, float]) -> list[str]:
     """Return the table as plain lines. Speeds need more than one round."""
-    lines = _grid(rows, speeds)
+    views = rows_of(rows)
+    lines = _grid(views, speeds)
     if not speeds:
         speed = _COLUMNS.index("steps/min")
         lines = [(*line[:speed], *line[speed + 1 :]) for line in lines]
@@ -164,7 +165,7 @@ def table_lines(rows: Sequence[Row], speeds: dict[str, float]) -> list[str]:
     return [
         "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
         for line in lines
-    ]
+    ] + _problems(views)
 
 
 def live_table(rows: Sequence[Row], speeds: dict[str, float], width: int, height: int) -> Group:
@@ -177,9 +178,10 @@ def live_table(rows: Sequence[Row], speeds: dict[str, float], width: int, height
         """Strings from nodes are never parsed as markup."""
         return Text(text, style, no_wrap=True, overflow="ellipsis")
 
-    header, *grid = _grid(rows, speeds)
+    views = rows_of(rows)
+    header, *grid = _grid(views, speeds)
     nodes = [dict(zip(header, cells, strict=True)) for cells in grid]
-    silent = [node for node, row in zip(nodes, rows, strict=True) if row["status"] is None]
+    silent = [node for node, view in zip(nodes, views, strict=True) if not view.responds]
     answered = [node for node in nodes if node not in silent]
     common = [key for key in ("run", "mode") if len({node[key] for node in answered}) == 1]
     states = Counter(node["state"] for node in answered).most_common()
@@ -188,7 +190,8 @@ def live_table(rows: Sequence[Row], speeds: dict[str, float], width: int, height
         ", ".join(f"{count} {state}" for state, count in states),
         " ".join(answered[0][key] for key in common).strip(),
     )
-    room = max(1, height - _FRAME_LINES)
+    problems = _problems(views)[: height // 4]
+    room = max(1, height - _FRAME_LINES - len(problems))
     if len(nodes) > room:
         answered[1:] = sorted(answered[1:], key=lambda node: _ORDER.get(node["state"], 0))
     silent = silent[: max(room // 2, room - len(answered))]
@@ -203,54 +206,35 @@ def live_table(rows: Sequence[Row], speeds: dict[str, float], width: int, height
     for node in answered:
         table.add_row(*(line(node[key]) for key in columns))
     notes = [line(f"{node['node']} {node['state']}", "red") for node in silent]
+    notes += [line(problem, "yellow") for problem in problems]
     if hidden := len(nodes) - len(answered) - len(silent):
         notes.append(line(f"{hidden} more; --once lists them", "dim"))
     return Group(line("; ".join(filter(None, title)), "bold"), table, *notes)
 
 
-def _grid(rows: Sequence[Row], speeds: dict[str, float]) -> list[tuple[str, ...]]:
+def _grid(rows: Sequence[NodeRow], speeds: dict[str, float]) -> list[tuple[str, ...]]:
     """Return the header and a line for each node."""
-    accepted = _accepted(rows)
-    if not accepted:
+    if not any(row.accepted for row in rows):
         return [_COLUMNS, *(_cells(row, speeds) for row in rows)]
-    lines = [(*_cells(row, speeds), accepted.get(_peer_id(row), "-")) for row in rows]
-    return [(*_COLUMNS, "accepted"), *lines]
+    return [(*_COLUMNS, "accepted"), *((*_cells(row, speeds), row.accepted or "-") for row in rows)]
 
 
-def _accepted(rows: Sequence[Row]) -> dict[str, str]:
-    """Return the median of what the other nodes have recorded for each peer."""
-    statuses = {_peer_id(row): row["status"] for row in rows if row["status"]}
-    figures: dict[str, list[tuple[int, str]]] = {}
-    for witness, status in statuses.items():
-        table = status.get("contributions", {})
-        for peer, entry in {e["peer_id"]: e for e in table.get("contributors", ())}.items():
-            if peer != witness and statuses.get(peer, status)["run"] == status["run"]:
-                figures.setdefault(peer, []).append((entry["accepted"], table["unit"]))
-    medians = {peer: sorted(found)[(len(found) - 1) // 2] for peer, found in figures.items()}
-    return {peer: f"{count:,} {unit}" for peer, (count, unit) in medians.items()}
-
-
-def _peer_id(row: Row) -> str:
-    return str(row["address"].rpartition("/")[2])
-
-
-def _cells(row: Row, speeds: dict[str, float]) -> tuple[str, ...]:
-    name = _peer_id(row)[-8:]
-    status = row["status"]
-    if status is None:
-        return (name, shown(row["problem"]), *[""] * (len(_COLUMNS) - 2))
-    if status["state"] is None:
-        return (name, "up; its run is private", *[""] * (len(_COLUMNS) - 2))
-    speed = speeds.get(row["address"])
+def _cells(row: NodeRow, speeds: dict[str, float]) -> tuple[str, ...]:
+    speed = speeds.get(row.address)
     values = (
-        status.get("name") or name,
-        remote_activity(status),
-        None if status["state_seconds"] is None else duration(status["state_seconds"]),
-        status["run_name"],
-        status["mode"],
-        status["role"],
-        status["step"],
+        row.name,
+        row.activity,
+        None if row.seconds is None else duration(row.seconds),
+        row.run_name,
+        row.mode,
+        row.role,
+        row.step,
         None if speed is None else f"{speed:.1f}",
-        status["peers"],
+        row.peers,
     )
-    return tuple("-" if value in (None, "") else shown(str(value)) for value in values)
+    unknown = "-" if row.has_details else ""
+    return tuple(unknown if value in (None, "") else str(value) for value in values)
+
+
+def _problems(rows: Sequence[NodeRow]) -> list[str]:
+    return [f"{row.name} reports: {row.problem}" for row in rows if row.problem]

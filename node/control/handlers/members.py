@@ -8,6 +8,7 @@ import trio
 
 from murmura.node.control.server import Params
 from murmura.node.light.question import report
+from murmura.node.monitoring.presence import Presence
 from murmura.node.participation.participation import Participation
 from murmura.node.participation.public_status import public_status
 from murmura.protocols.ids import PeerID
@@ -49,7 +50,14 @@ async def member_rows(participation: Participation, params: Params) -> list[dict
             nursery.start_soon(ask, peer)
     own = encode(public_status(participation))
     own["contributions"] = encode(participation.contributions)
-    return [_row(me, own), *(rows[peer] for peer in sorted(rows))]
+    presence = participation.machine.services.find(Presence)
+    reports = presence.table.reports | {me: presence.own_report()} if presence else {}
+    problems = {peer: its.problem for peer, its in reports.items() if its.problem}
+    names = participation.names.known | {me: participation.machine.config.name}
+    return [
+        row | {"name": names.get(peer) or None, "reported_problem": problems.get(peer)}
+        for peer, row in [(me, _row(me, own)), *sorted(rows.items())]
+    ]
 
 
 def _row(peer: PeerID, message: Any) -> dict[str, Any]:

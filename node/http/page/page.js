@@ -1,4 +1,5 @@
 // The page of one node. It asks for the status every two seconds and for the curves every ten, while somebody looks.
+// It lays out `status.view`, in which node/status_view has interpreted the status.
 // Every name is put onto the page as text, never as markup: it may come from a peer.
 "use strict";
 
@@ -46,7 +47,6 @@ function duration(seconds) {
 
 let names = {}; // what people call their machines; text of others, so it is only ever set as text
 const short = (peer) => names[peer] || peer.slice(-8);
-const byName = (one, other) => !names[one] - !names[other] || short(one).localeCompare(short(other), "en", { numeric: true });
 
 const hues = new Map();
 
@@ -130,12 +130,12 @@ function showCurves(curves, steps, mode) {
 
 // --- contributions ---
 
-function showContributions({ unit = "tokens", contributors = [] } = {}, own) {
+function showContributions({ unit = "tokens", contributors = [] } = {}, { members: { own_id: own }, activity }) {
   const work = (row) => row.accepted + row.unconfirmed;
   const total = contributors.reduce((sum, row) => sum + work(row), 0);
   byId("contributions-note").textContent = contributors.length
     ? `Accepted ${unit} were recorded by other members. Unconfirmed ${unit}, such as those trained alone, are self-reported. The share counts both.`
-    : "No work has been accepted yet.";
+    : activity.idle_reason ? "This node learns of the members' work once it trains." : "No work has been accepted yet.";
   byId("contributions").hidden = !contributors.length;
   byId("contributors").replaceChildren(...contributors.map((row) => {
     const share = total ? `${((100 * work(row)) / total).toFixed(contributors.length > 10 ? 1 : 0)}%` : "–";
@@ -146,53 +146,31 @@ function showContributions({ unit = "tokens", contributors = [] } = {}, own) {
 
 // --- the map, one for each mode ---
 
-function peerChip(peer, own) {
+function peerChip(peer, own, label = short(peer)) {
   const classes = peer === own ? "peer own" : "peer";
-  return coloured(make("bdi", { class: classes, title: peer }, short(peer)), peer);
+  return coloured(make("bdi", { class: classes, title: peer }, label), peer);
 }
 
-const percent = (share) => `${Math.round(100 * share)}%`;
+// Commands are between backticks.
+const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? make("code", {}, part) : part));
+const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
-// The wording is that of node/cli/stages.py.
-function stageFacts(row) {
-  const first = row.first_layer, last = first + row.layers - 1;
-  const facts = [make("p", {}, last > first ? `layers ${first}–${last}` : `layer ${first}`)];
-  const meter = (name, share) => make("label", {}, `${name} ${percent(share)}`, make("progress", { value: share }));
-  if (row.busy_share !== null) facts.push(meter("busy", row.busy_share));
-  if (row.link_share) facts.push(meter("uploading", row.link_share));
-  if (row.copies) facts.push(make("p", {}, `${row.copies} ${row.copies === 1 ? "copy" : "copies"} of step ${figure(row.copy_step)}`));
-  else if (row.hosts.length < 2) facts.push(make("p", {}, row.hosts.length ? "exists only once" : "no copy"));
-  return facts;
-}
-
-function finding(label, { text, peer_id: peer }) {
-  const named = (part) => (peer ? part.replace(peer.slice(-8), () => short(peer)) : part);
-  const parts = text.split("`").map((part, index) => (index % 2 ? make("code", {}, part) : named(part)));
-  return make("p", { class: "finding" }, make("b", {}, `${label}: `), ...parts);
-}
-
-function stagesMap(section, own) {
-  const box = make("div", { class: "stages" });
-  (section.members_by_stage || []).forEach((_, stage) => {
-    const row = section.stages?.[stage];
-    const members = row?.hosts ?? section.members.filter((member) => member.stage === stage);
-    const count = members.length;
-    const column = make("div", { class: count ? "stage" : "stage empty" }, make("h3", {}, `stage ${stage} · ${count || "no"} ${count === 1 ? "host" : "hosts"}`));
-    column.append(...members.map((member) => peerChip(member.peer_id, own)), ...(row ? stageFacts(row) : []));
-    column.classList.toggle("limiting", count > 0 && section.bottleneck?.stage === stage);
-    box.append(column);
+function stagesMap(section, own, view) {
+  const fact = ({ text, share }) => (share === null ? make("p", {}, text) : make("label", {}, text, make("progress", { value: share })));
+  const columns = view.stages.map((stage) => {
+    const count = stage.hosts.length;
+    const column = make("div", { class: count ? "stage" : "stage empty" }, make("h3", {}, `stage ${stage.number} · ${count || "no"} ${count === 1 ? "host" : "hosts"}`));
+    column.append(...stage.hosts.map((peer) => peerChip(peer, own)), ...stage.facts.map(fact));
+    column.classList.toggle("limiting", count > 0 && stage.is_bottleneck);
+    return column;
   });
-  const trainers = (section.members || []).filter((member) => member.stage === null);
-  if (trainers.length)
-    box.append(make("div", { class: "stage" }, make("h3", {}, "train only"), ...trainers.map((member) => peerChip(member.peer_id, own))));
-  const map = make("div", {}, box);
-  if (section.bottleneck) map.append(finding("Bottleneck", section.bottleneck));
-  if (section.recut) map.append(finding("Advice", section.recut));
-  return [map, "Each column is a stage of the model, with the peers that hold it. Outlined: this node."];
+  const findings = view.findings.map(({ label, text }) => make("p", { class: "finding" }, make("b", {}, `${capitalized(label)}: `), ...withCode(text)));
+  return [make("div", {}, make("div", { class: "stages" }, ...columns), ...findings), "Each column is a stage of the model, with the peers that hold it. Outlined: this node."];
 }
 
-function ringMap(section, own) {
-  const members = section.members || [];
+function ringMap(section, own, view) {
+  const present = new Set(view.members.others.filter((member) => member.takes_part).map((member) => member.peer_id));
+  const members = section.members.filter((member) => present.has(member.peer_id));
   const svg = draw("svg", { viewBox: "-210 -150 420 300", role: "img", "aria-label": `this node and ${members.length} neighbours` });
   const most = Math.max(1, ...members.map((member) => member.models || 0));
   const dots = [];
@@ -225,23 +203,12 @@ function expertsMap(section, own) {
     }
     box.append(make("div", { class: "layer" }, make("h3", {}, String(layer)), cells));
   }
-  const legend = make("p", {}, ...new Set((section.table || []).flatMap((row) => row.hosts.slice(0, 1))));
-  legend.replaceChildren(...[...legend.childNodes].map((node) => peerChip(node.textContent, own)));
-  return [make("div", {}, box, legend), "Each square is an expert in the colour of its host. Outlined: on this node. Hatched: no host."];
+  return [box, "Each square is an expert in the colour of its host. Outlined: on this node. Hatched: no host."];
 }
 
-function fragmentsMap(section, own) {
-  const box = make("div", { class: "stages" });
-  (section.fragments || []).forEach((fragment, index) => {
-    const { averaged_at_step: step, steps_not_averaged: since } = fragment;
-    const facts = [step ? `last averaged at step ${figure(step)}` : "not averaged yet"];
-    if (step && since) facts.push(`${figure(since)} local ${since === 1 ? "step" : "steps"} since`);
-    if (fragment.round !== "none") facts.push("averaging now");
-    box.append(make("div", { class: "stage" }, make("h3", {}, section.fragments.length > 1 ? `part ${index + 1} of the model` : "whole model"), ...facts.map((fact) => make("p", {}, fact))));
-  });
-  const peers = (section.members || []).map((member) => member.peer_id).sort(byName);
-  const members = make("p", {}, ...peers.map((peer) => peerChip(peer, own)));
-  return [make("div", {}, box, members), "When the model was last averaged, and the other members."];
+function fragmentsMap(section, own, view) {
+  const parts = view.averaging.map(({ label, text }) => make("div", { class: "stage" }, make("h3", {}, label), make("p", {}, text)));
+  return [make("div", { class: "stages" }, ...parts), "The members, and when the model was last averaged."];
 }
 
 const MAPS = { pipeline: stagesMap, gossip: ringMap, collective: fragmentsMap, moe: expertsMap };
@@ -255,43 +222,33 @@ const PARTS = [
   ["rounds", "rounds averaged"], ["rounds_missed", "rounds missed"], ["group", "peers in the last round"],
   ["pushes_taken", "models delivered"], ["models_refused", "models rejected"], ["partition", "data partition"],
   ["experts_hosted", "experts hosted"], ["experts_adopted", "experts adopted"], ["calls", "expert calls"],
-  ["call_p50_ms", "median call latency", "ms"], ["staleness", "staleness"], ["waiting_for", "waiting for"],
+  ["call_p50_ms", "median call latency", "ms"], ["staleness", "staleness"],
 ];
 
 function list(box, rows) {
   const known = rows.filter(([, value]) => value !== null && value !== undefined && value !== "");
   const written = (value, unit) => (unit ? `${figure(value)} ${unit}` : figure(value));
-  box.replaceChildren(...known.flatMap(([name, value, unit]) => [make("dt", {}, name), make("dd", {}, written(value, unit))]));
+  box.replaceChildren(...known.flatMap(([name, value, unit]) => [make("dt", {}, name), make("dd", {}, ...withCode(written(value, unit)))]));
 }
 
-function showFigures(status, section) {
-  const { step, steps } = section;
-  const rows = [
-    ["step", steps ? `${figure(step)} of ${figure(steps)}` : figure(step)], ["training loss", figure(section.loss)],
-    ["validation loss", figure(section.held_out_loss)], ["samples per second", figure(section.run_samples_per_second ?? section.samples_per_second)],
-    ["members", figure(section.peers)],
-  ];
-  if (!section.finished) rows.push(["time left", status.run.seconds_left == null ? "–" : duration(status.run.seconds_left)]);
-  if (section.speedup != null) rows.push(["throughput", `${section.speedup.toFixed(1)}×`]);
-  if (section.local_batch != null) {
-    rows.push(["local batch", figure(section.local_batch)], ["round length", `${section.round_seconds.toFixed(1)} s`]);
-  }
-  if (section.best_held_out_loss != null) {
-    rows.push(
-      ["initial validation loss", figure(section.initial_held_out_loss)],
-      [`best validation loss, step ${figure(section.best_step)}`, figure(section.best_held_out_loss)],
-    );
-  }
-  const known = rows.filter(([, value]) => value !== figure(null));
-  byId("figures").replaceChildren(...known.map(([name, value]) => make("div", { class: "figure" }, make("b", {}, value), make("span", {}, name))));
+const pairs = (facts) => facts.map(({ label, text }) => [label, text]);
+
+function showActivity({ activity, run_name: name }) {
+  const word = activity.is_finished ? "finished" : activity.word;
+  document.title = `${name} · ${word}`;
+  byId("state").textContent = word;
+  byId("state").className = `badge ${activity.tone}`;
+  byId("finished").hidden = !activity.is_finished;
+  const reason = activity.idle_reason || (activity.waiting_for && `waiting for ${activity.waiting_for}`);
+  byId("reason").replaceChildren(...withCode(reason));
 }
 
-function showAnswers(answers) {
-  byId("answers").hidden = !answers;
-  if (!answers) return;
-  const score = ({ asked, right, rows, undecided }) => `${figure(right)} of ${figure(asked)} right${undecided ? `, ${figure(undecided)} undecided` : ""}${asked < rows ? ` (${figure(rows - asked)} more not asked)` : ""}`;
-  const general = ({ asked, known_before: before, known }) => `${figure(before)} of ${figure(asked)} before tuning, ${figure(known)} after`;
-  list(byId("scores"), [["taught rows", answers.taught && score(answers.taught)], ["held-out rows", answers.held_out && score(answers.held_out)], ["general knowledge", answers.general && general(answers.general)]]);
+function showSwarm(section, view) {
+  const { own_id: own, others } = view.members;
+  const [map, note] = MAPS[view.mode] && section.members ? MAPS[view.mode](section, own, view) : ["", ""];
+  byId("members").replaceChildren(peerChip(own, own), ...others.map((member) => peerChip(member.peer_id, own, member.label)));
+  byId("map").replaceChildren(map);
+  byId("map-note").textContent = note;
 }
 
 function showSamples({ sample, taught_sample: taught }) {
@@ -306,40 +263,26 @@ function showSamples({ sample, taught_sample: taught }) {
   }
 }
 
-// The state `serving` covers training, helping and more. The rules are those of node/cli/activity.py.
-function activity(state, section, healthy) {
-  if (state !== "serving") return state;
-  if (section.role === "helps") return "helping";
-  if (section.role === "standby") return "on standby";
-  const stalled = section.waiting_for && !(healthy && section.step);
-  return section.in_run && !stalled ? "training" : "waiting";
-}
-
 function showStatus(status) {
-  const { node, run, life, resources } = status;
+  const { node, run, resources, view } = status;
   const section = status.services[run.mode] || {};
-  const { contributions, history } = status.services;
-  const credited = Object.fromEntries((contributions?.contributors ?? []).map((row) => [row.peer_id, row.name]));
-  names = { ...credited, ...status.network.names, ...(node.name && { [node.peer_id]: node.name }) };
-  byId("run").textContent = run.name || "not fetched yet";
-  const state = section.finished ? "finished" : activity(life.state, section, status.healthy);
-  document.title = `${run.name || "Murmura"} · ${state}`;
-  byId("mode").textContent = [run.mode, run.run_id.slice(0, 8), run.private ? "private" : ""].filter(Boolean).join(" · ");
-  const badge = byId("state");
-  badge.textContent = state === life.state ? `${state} for ${duration(life.since_seconds)}` : state;
-  badge.className = status.healthy ? "badge good" : "badge bad";
-  showMessages("problems", status.unhealthy_reasons.map((reason) => reason.replace("; see services.joining.dialled", "")));
-  showMessages("warnings", [...(section.warnings ?? []), history?.problem, contributions?.problem].filter(Boolean));
-  byId("finished").hidden = !section.finished;
-  showContributions(contributions, node.peer_id);
-  showFigures(status, section);
-  showAnswers(section.answers);
+  names = view.members.names;
+  byId("run").textContent = view.run_name;
+  byId("mode").textContent = [view.mode, view.run_id, run.private ? "private" : ""].filter(Boolean).join(" · ");
+  showActivity(view);
+  showMessages("problems", view.notices.filter(({ kind }) => kind === "problem").map(({ text }) => text));
+  showMessages("warnings", view.notices.filter(({ kind }) => kind !== "problem").map(({ text }) => text));
+  const tiles = view.tiles.filter(({ text }) => text !== null);
+  byId("figures").replaceChildren(...tiles.map(({ label, text }) => make("div", { class: "figure" }, make("b", {}, text), make("span", {}, label))));
+  byId("answers").hidden = !view.scores.length;
+  list(byId("scores"), pairs(view.scores));
+  showContributions(status.services.contributions, view);
   showSamples(section);
-  const [map, note] = MAPS[run.mode] && section.members ? MAPS[run.mode](section, node.peer_id) : ["", "Training has not started yet."];
-  byId("map").replaceChildren(map);
-  byId("map-note").textContent = note;
-  const facts = section.finished ? { ...section, waiting_for: null } : section;
-  list(byId("part"), PARTS.map(([key, name, unit]) => [name, facts[key], unit]));
+  showSwarm(section, view);
+  list(byId("part"), [
+    ["state", view.activity.word + view.activity.detail], ["computing", view.computing],
+    ...PARTS.map(([key, name, unit]) => [name, section[key], unit]), ...pairs(view.work), ...pairs(view.membership),
+  ]);
   list(byId("machine"), [
     ["memory", resources.memory_bytes && `${Math.round(resources.memory_bytes / 2 ** 20)} MB`],
     ["compute threads", status.limits.threads], ["CPU time", resources.cpu_seconds && duration(resources.cpu_seconds)],
@@ -376,6 +319,7 @@ async function turn(count) {
       const badge = byId("state");
       badge.textContent = "not responding";
       badge.className = "badge bad";
+      byId("reason").replaceChildren();
       showMessages("problems", [error.name === "TypeError" ? "the node is not responding; this data is out of date" : error.message]);
       wait = SLOW_MS;
       count = -1; // the curves first, once it is back

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import copy
+from dataclasses import asdict
 from typing import Any
+
+from murmura.node.status_view.view import StatusView, view_of
+from murmura.swarm.mode import Progress
 
 PEER = "12D3KooWBXu3uGPMkjjxViK6autSnFH5QaKJgTwW8CaSxYSD6yYL"
 
@@ -134,3 +139,18 @@ STAGES: dict[str, Any] = {
     "recut": {"text": "use `murmura amend --recut`"},
 }
 """The keys with which a pipeline describes its stages."""
+
+
+def serving_status(**section: Any) -> dict[str, Any]:
+    """Return the status of a healthy node with these keys in its mode's section."""
+    status = copy.deepcopy(STATUS) | {"healthy": True, "unhealthy_reasons": []}
+    status["life"] |= {"state": "serving", "reason": "pipeline: has loaded the model"}
+    status["network"] |= {"peers": 1, "alone_since": None, "clock_skew_seconds": None}
+    status["services"]["pipeline"] |= {"up": True, "in_run": True} | copy.deepcopy(section)
+    return status
+
+
+def progress_view(progress: Progress, left_s: float | None = None) -> StatusView:
+    status = serving_status(**asdict(progress))
+    status["run"]["seconds_left"] = left_s
+    return view_of(status)

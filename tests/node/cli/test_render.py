@@ -16,7 +16,7 @@ def test_the_first_screen_says_how_training_goes_who_is_here_and_what_is_wrong()
         "training   no: no peer for 31 s",
         "loss       2.346",
         "members    attic, alone since 2026-08-23T10:14:31.000Z, clock off by -0.7 s",
-        "traffic    1,500 MB sent and 900 MB received since startup",
+        "traffic    1.5 GB sent and 900.0 MB received since startup",
         "run        try abababab pipeline",
         "state      isolated for 1 min 2 s: no peer for 31 s",
         "problem    isolated: no peer for 31 s",

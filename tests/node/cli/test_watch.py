@@ -64,7 +64,7 @@ SECTIONS: dict[str, dict[str, Any]] = {
     "routed": {"experts": 3, "own_expert": "shop", "copies": 2},
 }
 SEEN = {
-    "pipeline": ("stage 0", f"{PEER[-8:]} (here)", "nobody"),
+    "pipeline": ("stage 0", "attic (here)", "nobody"),
     "gossip": ("neighbour", OTHER[-8:]),
     "collective": ("last averaged at step 30; 11 local steps since; averaging now", OTHER[-8:]),
     "moe": ("1 of 2 alive, 1 here", "!"),

@@ -82,11 +82,11 @@ def test_room_for_checkpoints_is_compared_with_the_disk(
     )
     full = findings(tmp_path)["disk space"]
     assert not full.ok
-    assert full.detail == "100 MB are free"
+    assert full.detail == "104.9 MB are free"
     kept = tmp_path / "node" / "runs" / "ab" / "checkpoints"
     kept.mkdir(parents=True)
     (kept / "model").write_bytes(bytes(3 << 20))
-    assert "checkpoints take 3 MB" in findings(tmp_path)["disk space"].detail
+    assert "checkpoints take 3.1 MB" in findings(tmp_path)["disk space"].detail
 
 
 def status_of_running(**network: Any) -> dict[str, Any]:

@@ -21,6 +21,7 @@ from murmura.node.run.join_command import JoinCommand
 from murmura.protocols.answers import Answers, Score
 from murmura.protocols.run.data import ChatsSpec, TurnsSpec
 from murmura.swarm.mode import Progress
+from tests.node.cli.samples import progress_view
 from tests.swarm.tiny import tiny_run
 
 
@@ -28,14 +29,16 @@ def test_a_line_says_how_far_it_is_how_good_and_with_whom() -> None:
     progress = Progress(
         in_run=True, step=1200, steps=4000, loss=2.34567, samples_per_second=81.23, peers=3
     )
-    assert progress_line(progress, 5400.0) == (
+    assert progress_line(progress_view(progress, 5400.0)) == (
         "step 1,200 of 4,000 · loss 2.346 · 81.2 samples/s · with 2 others · 1 h 30 min left"
     )
 
 
 def test_a_line_says_what_it_waits_for_and_shows_it_as_text() -> None:
     progress = Progress(peers=1, waiting_for="2 more nodes\x1b[2J")
-    assert progress_line(progress, 10.0) == r"alone · waiting for 2 more nodes\x1b[2J"
+    assert (
+        progress_line(progress_view(progress, 10.0)) == r"alone · waiting for 2 more nodes\x1b[2J"
+    )
 
 
 def test_the_end_names_commands_that_work_for_any_name_of_a_run() -> None:

@@ -29,7 +29,7 @@ def test_a_newcomer_that_no_directory_helps_comes_in_when_the_members_change() -
         await swarm.until(lambda: len(swarm.newest.members) == 2)
         swarm.directory_is_out = True
         joiner = await swarm.node(train=False)
-        lost = "knows no member of the run yet"
+        lost = "contact with a member of the run"
         await swarm.until(lambda: joiner.peer.ledger.waiting_because == lost)
         await second.drain()
         await swarm.until(lambda: joiner.peer.ledger.member is not None)

@@ -9,6 +9,7 @@ from typing import Final
 from murmura.node.demo.scenarios.pipeline.cluster import PipelineCluster, PipelineSnapshot
 from murmura.node.demo.story import join_late
 from murmura.node.demo.watching import Watch
+from murmura.protocols.shown import size_text
 
 CLOSELY_S: Final = 0.02
 """The poll interval for catching brief states. A microbatch takes about 0.1 s."""
@@ -99,7 +100,7 @@ def join(watch: Watch[PipelineCluster], name: str) -> PipelineSnapshot:
     )
     joined = cluster.find(name)
     watch.screen.say(
-        f"joined: node {name} fetched {joined.fetched_bytes / 1e6:.1f} MB, hosts stage {joined.stage} and counts "
+        f"joined: node {name} fetched {size_text(joined.fetched_bytes)}, hosts stage {joined.stage} and counts "
         f"microbatches, {time.monotonic() - began_s:.1f} s after its start"
     )
     return joined

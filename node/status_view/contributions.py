@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from murmura.node.status_view.members import name_of
 from murmura.protocols.shown import shown
 
 _NAMED_MAX: Final = 8
@@ -18,7 +19,8 @@ def contributions_text(table: Mapping[str, Any], own: str = "") -> str:
     count = _NAMED_MAX if len(rows) <= _NAMED_MAX else _LEADERS
     named = [row for rank, row in enumerate(rows) if rank < count or row["peer_id"] == own]
     parts = [
-        f"{shown(row['name'] or row['peer_id'][-8:])} {_work(row, table['unit'])}" for row in named
+        f"{shown(row['name'] or name_of(row['peer_id'], {}))} {_work(row, table['unit'])}"
+        for row in named
     ]
     if len(rows) > len(named):
         parts.append(f"{len(rows) - len(named)} more")
