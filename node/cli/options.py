@@ -169,18 +169,19 @@ def print_json(data: Any) -> None:
 
 
 def print_warnings(facts: dict[str, Any], paths: Paths | None = None) -> None:
-    """Remove the warnings from an export's facts, and print them on standard error.
-
-    If the command has named a run in `paths`, the exports that the warnings suggest name it too.
-    """
-    export = "`murmura export "
-    named = export
-    if paths is not None and paths.named_run:
-        from murmura.node.stored.catalogue import handle_of
-
-        named += f"{handle_of(paths, paths.named_run)} "
+    """Remove the warnings from an export's facts, and print them on standard error."""
     for warning in facts.pop("warnings", ()):
-        print_note(warning.replace(export, named))
+        print_note(warning if paths is None else for_named_run(warning, paths))
+
+
+def for_named_run(message: str, paths: Paths) -> str:
+    """Add the run that the command has named to the exports that a message suggests."""
+    if not paths.named_run:
+        return message
+    from murmura.node.stored.catalogue import handle_of
+
+    export = "`murmura export "
+    return message.replace(export, f"{export}{handle_of(paths, paths.named_run)} ")
 
 
 def print_note(line: str) -> None:

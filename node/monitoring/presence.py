@@ -55,7 +55,8 @@ class Presence:
                 self.table.connected(trio.current_time(), set(await machine.host.peers()))
                 machine.lifecycle.others_left = self.table.others_left
                 self._send_updates(nursery)
-                if peer := self.table.take_ping(trio.current_time()):
+                peer = self.table.take_ping(trio.current_time())
+                if peer is not None and not machine.rates.is_exhausted:
                     nursery.start_soon(self._ping, peer)
                 await trio.sleep(_TICK_S)
 

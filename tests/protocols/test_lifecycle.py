@@ -208,3 +208,11 @@ def test_a_paused_node_is_never_isolated() -> None:
     assert lifecycle.handle(PeersCounted(500, 0)) == []
     lifecycle.handle(Resumed(1000, "the owner"))
     assert lifecycle.handle(PeersCounted(1001, 0)) == []
+
+
+def test_a_node_whose_members_have_left_is_not_isolated_but_still_redials() -> None:
+    lifecycle = Lifecycle(0, isolated_after_s=ISOLATED_AFTER_S)
+    for event in (Started(0), Joined(0, "a peer answered"), PeersCounted(0, 1)):
+        lifecycle.handle(event)
+    counts = (PeersCounted(now_s, 0, others_left=True) for now_s in range(100))
+    assert [effect for count in counts for effect in lifecycle.handle(count)] == 3 * [Redial()]

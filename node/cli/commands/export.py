@@ -19,6 +19,7 @@ from murmura.node.cli.commands.checkpoints import (
 )
 from murmura.node.cli.options import (
     F,
+    for_named_run,
     json_option,
     node_options,
     print_json,
@@ -155,15 +156,20 @@ def command(
         raise click.UsageError("--public requires --push")
     settings = node.settings()
     result = open_result(settings, print_note, folders)
-    if path is None:
-        answer = _push(
-            result, options, Repository(str(push).strip(), public), settings.paths, force=force
-        )
-    else:
-        if not force:
-            _confirm_run(path, settings.paths)
-            _confirm_replacing(path, settings.paths)
-        answer = _export(result, path, options, force=force)
+    try:
+        if path is None:
+            answer = _push(
+                result, options, Repository(str(push).strip(), public), settings.paths, force=force
+            )
+        else:
+            if not force:
+                _confirm_run(path, settings.paths)
+                _confirm_replacing(path, settings.paths)
+            answer = _export(result, path, options, force=force)
+    except NodeError as error:
+        error.reason = for_named_run(error.reason, settings.paths)
+        error.hint = for_named_run(error.hint, settings.paths)
+        raise
     print_warnings(answer, settings.paths)
     start = answer.pop("start", None)
     if as_json:

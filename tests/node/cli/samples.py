@@ -154,3 +154,27 @@ def progress_view(progress: Progress, left_s: float | None = None) -> StatusView
     status = serving_status(**asdict(progress))
     status["run"]["seconds_left"] = left_s
     return view_of(status)
+
+
+def paused_status(**pausing: Any) -> dict[str, Any]:
+    status = serving_status()
+    status["life"] |= {"state": "paused", "reason": "an earlier reason"}
+    status["services"] = {"pausing": pausing}
+    return status
+
+
+NOTICES = ("far too large", "skipping this run", "the relay is down", "<b>no disk</b>", "overfits")
+
+
+def troubled_status() -> dict[str, Any]:
+    """Return a status in which each of `NOTICES` has another source."""
+    suspect, team, relay, member, mode = NOTICES
+    suspects = [{"peer_id": SLOW_PEER, "reason": suspect, "suspended_rounds": 3}]
+    status = serving_status(suspects=suspects, warnings=[mode])
+    status["network"]["names"] = {SLOW_PEER: "cellar"}
+    status["services"] |= {
+        "team": {"warning": team},
+        "relay": {"problem": relay},
+        "presence": {"reports": [{"peer_id": SLOW_PEER, "state": "serving", "problem": member}]},
+    }
+    return status

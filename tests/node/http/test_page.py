@@ -15,7 +15,16 @@ import trio
 
 from murmura.node.http.access import Access
 from murmura.node.http.app import Shown, build_app
-from tests.node.cli.samples import PEER, SLOW_PEER, STAGES, STATUS
+from tests.node.cli.samples import (
+    NOTICES,
+    PEER,
+    SLOW_PEER,
+    STAGES,
+    STATUS,
+    paused_status,
+    serving_status,
+    troubled_status,
+)
 from tests.patience import PATIENCE_S
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
@@ -339,3 +348,29 @@ def test_the_last_of_64_contributors_sees_its_own_share(opened: Callable[..., An
         bottom = "element => element.getBoundingClientRect().bottom"
         own, box = (page.eval_on_selector(part, bottom) for part in ("tr:has(.own)", ".scrolls"))
         assert own <= box + 1
+
+
+def test_every_notice_is_shown_as_text(opened: Any) -> None:
+    with served(troubled_status()) as port:
+        page = opened(f"http://127.0.0.1:{port}/")
+        page.wait_for_selector("#warnings li")
+        assert [text for text in NOTICES if text not in page.inner_text("#warnings")] == []
+
+
+def test_a_paused_node_says_why_and_until_when(opened: Any) -> None:
+    with served(paused_status(reason="outside of schedule_hours", seconds_left=7200)) as port:
+        page = opened(f"http://127.0.0.1:{port}/")
+        assert page.inner_text("#state.idle") == "paused"
+        assert page.inner_text("#reason") == "outside of schedule_hours; resumes in 2 h 0 min"
+        for claim in ("has not started", "No work", "time left"):
+            assert claim not in page.inner_text("main")
+
+
+def test_a_pipeline_without_a_stage_is_waiting(opened: Any) -> None:
+    status = serving_status(**STAGES)
+    status["services"]["pipeline"]["stages"][1]["hosts"] = []
+    with served(status) as port:
+        page = opened(f"http://127.0.0.1:{port}/")
+        assert page.inner_text("#state.idle") == "waiting"
+        assert page.inner_text("#reason") == "waiting for a host for stage 1"
+        assert "time left" not in page.inner_text("#figures")

@@ -1,6 +1,7 @@
 """Yielding to other programs, and the traffic allowance."""
 
 import os
+import time
 from contextlib import asynccontextmanager
 
 import psutil
@@ -187,3 +188,17 @@ def test_a_forecast_of_standby_says_what_the_run_costs_on_fast_links():
     text = expected_traffic(run, NodeConfig(device="cpu", threads=1))
     assert "on standby" in text
     assert text.endswith("GB for the run at 1 Gbit/s")
+
+
+def test_a_used_allowance_pauses_until_the_first_allowed_hour_of_next_month(tmp_path, monkeypatch):
+    december_s = time.mktime((2026, 12, 30, 12, 0, 0, 0, 0, -1))
+    monkeypatch.setattr(pausing, "unix_s", lambda: december_s)
+
+    async def main():
+        rates = Rates()
+        rates.sent_bytes = 10**9
+        allowance = Allowance(1.0, tmp_path, rates)
+        async with started(tmp_path, allowance, schedule_hours=("9-17",)) as (service, _):
+            return service.status()["seconds_left"]
+
+    assert time.localtime(december_s + trio.run(main))[:5] == (2027, 1, 1, 9, 0)

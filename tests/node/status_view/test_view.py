@@ -1,0 +1,113 @@
+"""What a status means, and that the terminal displays all show it."""
+
+import io
+import subprocess
+import sys
+
+import pytest
+from rich.console import Console
+
+from murmura.node.cli.render import status_lines
+from murmura.node.cli.watch import Watched
+from murmura.node.http.redaction import redacted
+from murmura.node.monitoring.presence import for_members
+from murmura.node.monitoring.terminal import progress_line
+from murmura.node.status_view.view import view_of
+from murmura.protocols.presence import PROBLEM_MAX
+from tests.node.cli.samples import (
+    NOTICES,
+    SLOW_PEER,
+    STAGES,
+    paused_status,
+    serving_status,
+    troubled_status,
+)
+
+
+def plain(status):
+    return "\n".join(status_lines(status))
+
+
+def live(status):
+    watched, screen = Watched(), io.StringIO()
+    watched.saw(status)
+    Console(file=screen, width=250).print(watched.screen(250, 0.0))
+    return screen.getvalue()
+
+
+def terminal(status):
+    return progress_line(view_of(status))
+
+
+@pytest.mark.parametrize("display", [plain, live])
+def test_every_notice_is_shown(display):
+    assert [text for text in NOTICES if text not in display(troubled_status())] == []
+
+
+def test_the_view_of_a_redacted_status_has_no_private_text():
+    status = troubled_status()
+    status["services"]["pipeline"]["own_data"] = ["diary.txt"]
+    view = view_of(redacted(status))
+    assert len(view.notices) == len(NOTICES)
+    assert not any(text in repr(view) for text in (*NOTICES, "diary"))
+
+
+@pytest.mark.parametrize("display", [plain, live])
+def test_a_members_text_is_quoted_and_never_completed(display, monkeypatch):
+    monkeypatch.setattr(sys, "argv", ["murmura", "status", "--state-dir", "here"])
+    status = troubled_status()
+    status["services"]["presence"]["reports"][0]["problem"] = "[b]\x1b[2J\nuse `murmura stop`"
+    assert r"cellar reports: [b]\x1b[2J\nuse `murmura stop`" in display(status)
+
+
+def test_a_problem_reaches_members_without_paths_and_bounded():
+    assert for_members("cannot write\n '/home/ann/x': 3 MB/s") == "cannot write 'PATH': 3 MB/s"
+    assert len(for_members("\udcff" * 999).encode()) == PROBLEM_MAX
+
+
+@pytest.mark.parametrize("display", [plain, live, terminal])
+def test_a_stage_whose_host_is_absent_stops_the_run(display):
+    status = serving_status(**STAGES, peers=2)
+    assert "1 h 0 min" in display(status)
+    status["services"]["presence"] = {"absent": [{"peer_id": SLOW_PEER}]}
+    view = view_of(status)
+    assert (view.activity.word, view.activity.tone, view.figures.members) == ("waiting", "idle", 1)
+    assert "waiting for a host for stage 1" in display(status)
+    assert "1 h 0 min" not in display(status)
+    assert "SSSS" not in display(status)
+
+
+@pytest.mark.parametrize("display", [plain, live, terminal])
+def test_a_wait_names_the_member_but_a_command_keeps_the_id(display):
+    status = serving_status(waiting_for="the return of SSSSSSSS; `murmura ban SSSSSSSS`")
+    status["network"]["names"] = {SLOW_PEER: r"cellar\1"}
+    assert r"the return of cellar\1; `murmura ban SSSSSSSS`" in display(status)
+
+
+@pytest.mark.parametrize("display", [plain, live])
+@pytest.mark.parametrize(
+    ("pausing", "end"),
+    [
+        ({"seconds_left": 5400}, "resumes in 1 h 30 min"),
+        ({"needs_resume": True}, "`murmura resume` ends the pause"),
+        ({"needs_resume": False}, "resumes after that"),
+    ],
+)
+def test_a_pause_has_its_current_reason_and_its_end(display, pausing, end):
+    assert f"paused for 1 min 2 s: why; {end}" in display(paused_status(reason="why", **pausing))
+
+
+@pytest.mark.parametrize("display", [plain, live])
+def test_a_finished_node_says_for_whom_it_stays(display):
+    status = troubled_status()
+    status["services"]["pipeline"]["finished"] = True
+    status["services"]["completion"] = {"awaited": [SLOW_PEER]}
+    assert "waiting for cellar to get the final model" in display(status)
+
+
+def test_the_view_needs_neither_the_daemon_nor_a_display():
+    package = "murmura.node.status_view"
+    program = f"import sys, {package}.view, {package}.remote; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert not {"torch", "trio", "rich", "click"} & set(loaded)
+    assert all(name.startswith(package) for name in loaded if name.startswith("murmura.node."))

@@ -1,0 +1,160 @@
+"""What `murmura status` says while members come and go: real daemons."""
+
+import re
+import shutil
+import time
+
+import pytest
+import trio
+
+from benchmarks.week.kinds import KINDS, Run
+from benchmarks.week.world.world import play
+from murmura.node.host.clock import unix_s
+from murmura.node.monitoring.presence import WITHHELD, Presence
+from murmura.node.status_view.view import view_of
+from murmura.protocols.validation import ValidationHistory
+
+pytestmark = pytest.mark.slow
+
+
+async def training(world, kind, **flags):
+    nodes = await Run(world, KINDS[kind].with_keys({"training.steps": 500})).start(**flags)
+    await world.until(lambda: all(node.step >= 2 for node in nodes))
+    await trio.sleep(6)
+    return nodes
+
+
+def view(node):
+    return view_of(node.status())
+
+
+async def status(node):
+    return (await node.murmura("status")).stdout
+
+
+@pytest.mark.parametrize("kind", ["collective", "gossip", "moe"])
+def test_members_are_named_and_dead_ones_are_dropped_within_seconds(kind):
+    async def scenario(world):
+        a, b, c = await training(world, kind, a="", b="", c="")
+        assert "members    a, b, c\n" in await status(a)
+        if kind == "moe":
+            rows = (await a.output("experts")).splitlines()[1:]
+            assert {"here"} < {row.split()[1] for row in rows} <= {"here", "b", "c"}
+        await c.kill()
+        await world.until(lambda: view(a).members.summary == "a, b", 5)
+        assert view(a).figures.members == 2
+        await b.sleep()
+        await world.until(lambda: not view(a).members.others, 20)
+        b.wake()
+        await world.until(lambda: view(a).members.summary == "a, b", 60)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("how", ["leave", "kill"])
+def test_a_pipeline_without_a_stage_is_waiting(how):
+    async def scenario(world):
+        *others, c = await training(world, "pipeline", a="--stage 0", b="--stage 1", c="--stage 2")
+        await (c.kill() if how == "kill" else c.output("leave"))
+        for seconds in (3, 30):
+            await trio.sleep(seconds)
+            for node in others:
+                activity = view(node).activity
+                assert (activity.word, activity.seconds_left) == ("waiting", None)
+                text = await status(node)
+                assert "stage 2    no host" in text
+                assert c.peer_id.short not in text
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("how", ["leave", "stop"])
+def test_the_last_member_is_isolated_unless_the_other_has_left_for_good(how):
+    async def scenario(world):
+        a, b = await training(world, "gossip", a="", b="")
+        await a.output(how)
+        await trio.sleep(90)
+        command = await b.murmura("status")
+        if how == "stop":
+            assert "state      isolated" in command.stdout
+            return
+        assert (command.code, view(b).notices) == (0, ())
+        assert "members    b, the other members have left" in command.stdout
+        a.start()
+        await world.until(lambda: view(b).members.summary == "b, a", 90)
+        await a.kill()
+        await world.until(lambda: view(b).activity.word == "isolated", 90)
+
+    play(scenario)
+
+
+def test_a_pause_says_when_it_ends():
+    async def scenario(world):
+        a, b = await training(world, "gossip", a="", b="")
+        assert re.search(r"until [\d-]+ \d\d:\d\d \S+$", await b.output("pause --for 2h"))
+        await world.until(lambda: view(a).members.summary == "a, b (paused)", 30)
+        assert "resumes in 1 h 59 min" in await status(b)
+        await b.output("pause")
+        assert "ends the pause" in await status(b)
+        await b.output("resume")
+        await b.stop()
+        hour = time.localtime(unix_s()).tm_hour
+        b.start(f"--schedule-hours {(hour + 3) % 24}-{(hour + 4) % 24}")
+        await world.until(lambda: b.is_paused)
+        end_s = unix_s() + b.status()["services"]["pausing"]["seconds_left"]
+        assert time.localtime(end_s + 1)[3:5] == ((hour + 3) % 24, 0)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(
+    ("kind", "text"),
+    [("gossip", "cannot write PATH"), pytest.param("routed", WITHHELD, marks=pytest.mark.guard)],
+)
+def test_the_owner_sees_a_members_problem_but_nothing_of_its_own_data(kind, text):
+    async def scenario(world):
+        a, b = await training(world, kind, a="", b="")
+        b.participation.machine.lifecycle.delay = "cannot write /home/b/diary"
+        await trio.sleep(5)
+        assert f"member     b reports: {text}\n" in await a.output("status")
+        assert f"b reports: {text}\n" in await a.output("top")
+        b.participation.machine.lifecycle.delay = ""
+        await world.until(lambda: not view(a).notices, 5)
+
+    play(scenario)
+
+
+def test_a_member_without_the_service_is_listed_until_it_dies(monkeypatch):
+    run = Presence.run
+
+    async def only_on_a(self, *, task_status):
+        if self.own_report().name == "a":
+            await run(self, task_status=task_status)
+        task_status.started()
+
+    monkeypatch.setattr(Presence, "run", only_on_a)
+
+    async def scenario(world):
+        a, b = await training(world, "collective", a="", b="")
+        assert [member.peer_id for member in view(a).members.others] == [str(b.peer_id)]
+        assert [node.status()["network"]["faults"] for node in (a, b)] == [0, 0]
+        await b.kill()
+        await world.until(lambda: not view(a).members.others, 5)
+
+    play(scenario)
+
+
+def test_an_export_of_a_named_run_advises_exports_of_that_run(monkeypatch):
+    advice = "`murmura export --best PATH` writes the better model"
+    monkeypatch.setattr(ValidationHistory, "export_advice", (advice,))
+
+    async def scenario(world):
+        a, _ = await training(world, "collective", a="", b="")
+        await a.stop()
+        for line in ("export first one", "checkpoints export two --run first"):
+            assert "`murmura export first --best PATH" in (await a.murmura(line)).stderr
+        assert advice in (await a.murmura("export three")).stderr
+        shutil.rmtree(next(a.state_dir.glob("runs/*/checkpoints/best")))
+        assert "`murmura export first PATH" in (await a.murmura("export first four --best")).stderr
+
+    play(scenario)
