@@ -7,11 +7,16 @@
                    paused: replaces joining, syncing and isolated while the owner uses the machine
 
 Rules:
-- `TABLE` defines all transitions. An event that it does not list for the state updates only the reason,
+- `TABLE` defines all transitions. An event that it does not list for the state causes none,
   because late and repeated reports are normal.
 - Events carry the time. This core knows nothing about peer discovery or the services.
 - Facts persist across states: a node that was in sync before it was isolated returns straight to serving
   once it has peers, unless its services have reported falling behind.
+
+Invariant: a shutdown is irreversible, and `Drain` and `Leave` are each emitted at most once. They
+accompany only the transitions into draining and left. In `TABLE`, draining leads only to left,
+which leads nowhere, and neither state can become isolated. Signals, commands and services can
+therefore report in any order without coordination.
 """
 
 from __future__ import annotations

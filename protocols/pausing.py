@@ -8,6 +8,12 @@ Rules:
   - A machine is busy once other programs have used more cores than allowed for a minute, and free after
     two minutes below that, so a burst neither starts nor ends a pause.
   - Hours are in local time and may span midnight. If any are set, the node trains only during them.
+
+Invariant: the node may train only while no reason to pause applies. `observe` derives its answer
+from all reasons each time, and stores no paused flag that the end of one reason could clear. A
+pause restarts the process, so each reason must survive that, or the node would resume at once. The
+request and the busy state are stored (`Kept`), the first reading of the battery or of a rival
+counts without delay, and the hours and the allowance are inputs.
 """
 
 from __future__ import annotations

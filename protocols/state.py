@@ -14,6 +14,11 @@ Rules:
 | waiting | a record has the root, or no donor is left |
 | loading | final: the driver loads the state and applies the buffered steps |
 | given up | final: we must be readmitted at the current step |
+
+Invariant: a joiner never loads a state that contradicts a root that it knows, and never skips a
+step after it. Only `_decide` starts a load, and it compares the roots before it considers the two
+unverified cases. Steps are buffered in order. If one does not fit, the whole transfer is given up,
+because a replica that omitted one update would differ from the others from then on.
 """
 
 from __future__ import annotations

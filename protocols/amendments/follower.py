@@ -2,6 +2,13 @@
 
 Members tell each other the rank of their chain, and the one that is ahead sends its own. A node
 keeps training until it has the files of the new phase, so an owner who disappears blocks no one.
+
+Invariant: the node's chain is signed by the run's owners, and its rank never falls. Each link of a
+received chain is verified against the owner and the digest of the link before it, so a member that
+relays a chain can withhold it but not alter it. A chain is adopted only if it ranks higher. Ranks
+are totally ordered, so members that stay in contact end with the same chain in whatever order
+messages arrive, even if the owner has signed two. A `Prepared` for a phase that has been superseded
+is ignored, so a slow download cannot lead the node back.
 """
 
 from __future__ import annotations

@@ -12,6 +12,13 @@ each key, a peer requests one round at a time, with a later version than the las
 4. A late peer is told the others' version, and joins the next round.
 
 The shell executes exchanges and fetches, and keeps a round's data until ForgetRound.
+
+Invariant: for each key and version, this peer's vector enters at most one round that has begun. A
+key has one request, and a request has one round at a time. Before Begin no vector has been sent, so
+the peer may still try another group. After Begin, an abort does not show that the others have
+failed too: they may commit a mean that includes our vector. The version is therefore recorded in
+`_begun` however the round ends, and requesting it again is an error. Only `rewind` lifts this, for
+a caller that has discarded that history.
 """
 
 from __future__ import annotations

@@ -25,6 +25,14 @@ Its `policies` decide what is trained and with whom. `final_rounds` end the run.
 
 The shell (`swarm.collective.peer`) holds the tensors, answers each job with its event, and answers
 `StatusWanted` from `status`.
+
+Invariant: among honest peers, equal lineage hashes mean that a fragment's outer state results from
+the same sequence of means. All peers start from one hash. Each outer step replaces it with a hash
+of the previous one, the round's version and its group, and the averaging core gives a group one
+mean. A mean is dropped unless it belongs to the round in flight, and an adopted state brings its
+hashes with it. A partition can still fork the run, since no quorum is needed to train. The sides
+then have different hashes, so they never average outer gradients of different states. The hash
+covers the history and not the bits, which `lineage` compares separately.
 """
 
 from __future__ import annotations

@@ -22,6 +22,13 @@ Rules:
 The shell (`swarm.driver`) feeds in events and executes effects in order. It holds tensors under handles,
 answers each job with its event, bounds frame bodies, and answers OfferWanted from `offer`. The simulator
 delivers bodies only from peers that `takes_from` accepts; the shell allows them from any member of the run.
+
+Invariant: a received model is averaged in at most once, and at most one per neighbour and part
+waits for that. The `Inbox` has one slot for each, which an average empties. It also remembers the
+newest position of every known sender, and refuses a push that is not newer. Repeated and reordered
+pushes are therefore harmless, and sending faster gains a neighbour neither more buffer space nor a
+second place in an average. Peers' models need not be equal during training, so a lost push needs no
+repair.
 """
 
 from __future__ import annotations

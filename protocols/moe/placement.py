@@ -18,6 +18,13 @@ Rules:
 - A snapshot is trusted if its signer was seen as the host (`evidence`).
 - A handover is accepted only from the host that the DHT lists.
 - A restarted node reclaims its last experts, and leaves the rest to their hosts for a minute (`returning`).
+
+Invariant: the hosts of an expert are totally ordered, and a successor ranks above the host whose
+state it took. A generation counts host changes in its high bits, and each adoption increments that
+count. Its low bits are random, so two nodes that adopt at once differ, except with negligible
+probability (`generation`). Nodes that see the same claims therefore choose the same host without a
+vote. A single host at all times would need a quorum. Without one, the price of a conflict is the
+training of the copy that is dropped.
 """
 
 from __future__ import annotations

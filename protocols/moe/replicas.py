@@ -15,6 +15,13 @@ replica is never a host, and adoption ignores it. Only the host's DHT record can
 | its host does not respond | keep serving for HOSTLESS_S, to bridge the time until adoption |
 | its host releases it, or a newer generation exists | stop |
 | this node needs the capacity, hosts the expert itself, or leaves | stop, and notify the host |
+
+Invariant: a replica belongs to one host and one generation, and is averaged into no other. It
+accepts an offer only from the highest-ranked host in the DHT. The host admits only replicas that it
+has appointed in its current generation (`is_replica`), and forgets them all when that changes. Both
+sides check the generation again when the download ends, because the expert may have moved
+meanwhile. A replica that misses the change may serve stale parameters for a while, but cannot
+overwrite the new host's.
 """
 
 from __future__ import annotations

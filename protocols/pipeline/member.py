@@ -12,6 +12,13 @@ Rules:
     non-member --a record admits it--> member --suspects the leader--> candidate --quorum promised--> leader
         ^                               |  ^---------a record is learned-------------'                  |
         '----evicted, missed a step-----'                                                               '--> member
+
+Invariant: within a term, members that follow the protocol never learn different records for one
+index. Record n fixes the voters on record n + 1, and any two of their quorums share a member
+(`View.is_quorum`). If a quorum has accepted a record, every later candidate hears of it in a
+promise, and must propose the record of the highest ballot (`candidacy.inherited`). A false
+suspicion thus costs only time. Votes need no disk, because a node that restarts has a new
+incarnation and is a different member. `restart` covers the loss of a quorum.
 """
 
 from __future__ import annotations

@@ -28,6 +28,12 @@ Rules:
 | waiting | A record names this node, which then starts; or a member reports that the run is in progress, and the node joins. |
 | joining | The shell reports the admission; or a timeout returns the node to waiting. |
 | done | |
+
+Invariant: unless an operator forces it, a term has at most one first record. Any two quorums of the
+acceptors share a node, from which a later proposer learns what may have been decided. That holds
+only if the node remembers its vote, and here the acceptors are nodes that crash. A reply therefore
+waits for `VoteWritten`, and is dropped if the write fails. A forced term has no such quorum, which
+is why it starts a separate history.
 """
 
 from __future__ import annotations

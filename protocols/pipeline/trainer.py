@@ -6,6 +6,13 @@ Rules:
   - If a count turns out to be void, the other replicas are queried before it is repeated.
   - A failed call is retried at another replica until the step commits. The leader removes unresponsive members.
   - The shell holds the tensors, keyed by (microbatch, stage). This core only tracks which exist.
+
+Invariant: a retry never makes two replicas of a stage hold the same microbatch in their gradients.
+A call that times out may have been counted, or may still arrive, so it stays `Unsettled` and blocks
+other replicas. It is settled by the replica's answer, where "void" also bars the late request
+(`tally`), or by a record that discards the replica's whole gradient. Calls that count nothing can
+be repeated anywhere. A trainer knows only its own calls, so the leader also checks the members'
+tallies for overlaps (`coverage`).
 """
 
 from __future__ import annotations

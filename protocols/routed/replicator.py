@@ -9,6 +9,12 @@ Rules:
   - An expert whose file is lost is no longer listed, and is fetched again.
 
 Events only change what is known. A review then derives the work from it, once for a burst of events.
+
+Invariant: a member lists another author's expert only after storing its file and its card. An
+author takes such a listing as a copy, and may then leave for good, so it must survive a crash. A
+card enters the catalog only once its file is stored (`Backed`), and the listing that is sent
+(`confirmed`) omits it until `ListsStored` includes it. Withdrawals and the member's own card are
+exempt, because no author relies on them as a copy of its expert.
 """
 
 from __future__ import annotations

@@ -1,6 +1,12 @@
 """The core that spreads a team's newest announcement, and decides when a node changes its run.
 
 Members only answer questions, because a question proves that its sender has an invite.
+
+Invariant: a member can move this node only to a later run that the owner has permitted, and only
+with the operator's consent. An announcement is verified before it is used, and replaces the stored
+one only if its number is higher, so a replayed reply changes nothing. Without consent, it is stored
+and passed on, but not entered. Announcements are pulled rather than pushed because each contains
+the next run's invite, and a handshake proves only the caller's membership.
 """
 
 from __future__ import annotations

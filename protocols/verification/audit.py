@@ -20,6 +20,13 @@ prevents a check is only suspended (`suspensions`).
 | new | until all secrets have arrived, the next exchange commits, or `REVEAL_S` has passed |
 | validators selected | for `KEPT_MAX` further exchanges |
 | accused | until a majority has decided, or `CASE_S` has passed |
+
+Invariant: while most judges are honest and compute the same results, no verdict convicts an honest
+member. An accusation only opens a case. Deciding it takes signed verdicts from more than half of
+the judges, and so from at least one honest judge that has recomputed the work. The threshold counts
+the judges of the exchange or of the run, whichever are more, so attackers gain nothing by filling a
+small group. A judge has one vote per case, and a case that expires has no verdict. The converse is
+only probable: false work is found only if it is checked.
 """
 
 from __future__ import annotations

@@ -8,6 +8,13 @@ Rules:
   - A round is sent in exact form if that is cheap, and otherwise in compact form. The last step is
     exact, and so is a handover that has the time.
   - Uploads are paced while the run can train.
+
+Invariant: a member never deletes its newest complete round of the run's history. Stages of
+different steps do not form a model, so keeping only the newest copy of each stage could leave
+nothing to resume from. `_delete` instead spares `Holdings.complete`, which depends on this disk and
+not on what others claim to hold. A copy counts only once the shell has stored it, so the old round
+stays until the last stage of a newer one is there. The exceptions are a damaged copy, and a round
+that a rollback has removed from the history.
 """
 
 from __future__ import annotations
