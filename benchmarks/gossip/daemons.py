@@ -13,8 +13,10 @@ from typing import Any, Final
 
 import torch
 
-from murmura.node.demo.scenarios.gossip.plan import PEERS, STEPS, make_plan
-from murmura.node.demo.scenarios.gossip.scenario import LOOKS, Outcome, train
+from murmura.node.demo.result import Options
+from murmura.node.demo.runner import train
+from murmura.node.demo.scenarios.gossip.plan import PEERS
+from murmura.node.demo.scenarios.gossip.scenario import LOOKS, GossipDemo
 from murmura.node.demo.scenarios.gossip.simulated import Course, Events, SimulatedSwarm
 from murmura.node.demo.screen import open_screen
 from murmura.node.run.file import read_run_file
@@ -30,17 +32,17 @@ def figures(workers: int) -> dict[str, Any]:
     # A short path: a unix socket's has at most 107 bytes.
     with tempfile.TemporaryDirectory(prefix="murmura-") as name:
         folder = Path(name)
-        plan = make_plan(folder / "run.toml", steps=STEPS)
         screen = open_screen(began_s=time.monotonic())
         try:
-            outcome = train(plan, folder, screen)
+            demo = GossipDemo(Options(mode="gossip"), folder, screen)
+            train(next(demo.swarms()), folder, screen)
         finally:
             screen.close()
-        events = Events(kill_at=outcome.killed_at, join_at=outcome.began_at)
-        jobs = [(plan.run_file, events, seed) for seed in range(1, SEEDS + 1)]
+        events = Events(kill_at=demo.kill.finding, join_at=demo.join.finding)
+        jobs = [(demo.run_file, events, seed) for seed in range(1, SEEDS + 1)]
         with ProcessPoolExecutor(workers) as pool:
             courses = list(pool.map(_simulate, jobs))
-    return _compared(outcome, courses)
+    return _compared(demo, courses)
 
 
 def _simulate(job: tuple[Path, Events, int]) -> Course:
@@ -53,9 +55,9 @@ def _simulate(job: tuple[Path, Events, int]) -> Course:
     return swarm.play(events)
 
 
-def _compared(outcome: Outcome, courses: list[Course]) -> dict[str, Any]:
+def _compared(demo: GossipDemo, courses: list[Course]) -> dict[str, Any]:
     points = []
-    for batches, accuracy in outcome.course:
+    for batches, accuracy in demo.course:
         found = [course.at(batches) for course in courses]
         mean = statistics.fmean(found)
         deviation = statistics.stdev(found)
@@ -72,8 +74,8 @@ def _compared(outcome: Outcome, courses: list[Course]) -> dict[str, Any]:
     broken = [] if within else ["daemons_within_spread: the daemons learn unlike the simulation"]
     return {
         "daemons_within_spread": within,
-        "killed_at": outcome.killed_at,
-        "joined_at": outcome.began_at,
+        "killed_at": demo.kill.finding,
+        "joined_at": demo.join.finding,
         "points": points,
         "simulated_seeds": len(courses),
         "bounds_broken": broken,

@@ -1,9 +1,12 @@
 """The end-to-end demo: local nodes train a model, some are killed, one joins, the result is checked.
 
 main                dispatch to a mode's scenario, and the setup common to all
-scenarios/          one per mode: its steps, faults, checks and bounds
+runner              plays any scenario
+scenarios/          one per mode: its run, faults, baseline and bounds
+story               starts, kills and joins that scenarios share
 cluster             a snapshot of all nodes
 comparison_process  a subprocess that trains and evaluates the baseline
+baseline            what those subprocesses share
 watching            starts and polls nodes, and waits for observable conditions
 screen              progress output for a terminal or a log
 """

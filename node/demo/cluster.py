@@ -68,6 +68,9 @@ class Snapshot:
 class Cluster(Generic[SnapshotT]):
     """The snapshots of all nodes at one poll, in start order."""
 
+    SHARES_STEPS: ClassVar[bool] = True
+    """False if each node counts its own steps."""
+
     snapshots: Sequence[SnapshotT]
 
     @property
@@ -83,6 +86,11 @@ class Cluster(Generic[SnapshotT]):
     def mean_step(self) -> float:
         """Over the nodes that train."""
         return mean(snapshot.step or None for snapshot in self.up) or 0.0
+
+    @property
+    def position(self) -> float:
+        """The step by which faults are scheduled."""
+        return self.step if self.SHARES_STEPS else self.mean_step
 
     @property
     def latest(self) -> SnapshotT | None:

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any, ClassVar, Literal
+
+from murmura.node.host import limits
+from murmura.swarm.system.readings import process_age_s
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,11 +41,15 @@ class Figures:
     DECIMALS: ClassVar[Mapping[str, int]] = {}
     """Meaningful decimals per metric, if not four. Small values keep three significant digits."""
 
-    seconds: float
+    seconds: float = field(default_factory=process_age_s)
     """The duration of the whole command."""
-    processor: str
-    cores: int
-    date: str
+    processor: str = field(default_factory=lambda: limits.processor()["processor"])
+    cores: int = field(default_factory=lambda: limits.processor()["cores"])
+    date: str = field(default_factory=lambda: limits.processor()["date"])
+
+    @property
+    def timing(self) -> str:
+        return f"{self.seconds:.0f} s on {self.cores} cores ({self.processor})"
 
     def to_json(self) -> dict[str, Any]:
         """Return plain data, with values rounded to their meaningful precision."""
@@ -80,3 +87,9 @@ class Result:
     def wrong(self) -> Sequence[str]:
         """The messages that make the demo fail."""
         return [sentence for sentence in self.broken if not isinstance(sentence, Slow)]
+
+
+def summary_text(rows: Sequence[tuple[str, str]], *sentences: str) -> str:
+    """Lay out a summary: a table of labels and values, and then sentences."""
+    table = (f"{label:<50}{value:>14}" for label, value in rows)
+    return "\n".join(["", *table, "", *sentences, ""])

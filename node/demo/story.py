@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from murmura.node.demo.cluster import ClusterT, Snapshot
 from murmura.node.demo.watching import Watch
+from murmura.protocols.shown import counted
 
 NODE_FLAGS: Final = ("--threads", "1", "--nice", "0")
 """One thread each, as the nodes share the machine. Nice 0, as the user is waiting for them."""
 START_STILL_S: Final = 90.0
 """Starting several nodes at once is dominated by importing torch, which a slow disk prolongs."""
+_EXPORT_S: Final = 60.0
 
 
 def start_nodes(watch: Watch[Any], run_file: Path, count: int, *flags: str, role: str) -> str:
@@ -52,12 +54,12 @@ def join_late(
     return watch.until(joined, what=f"node {name} {what}", still_s=START_STILL_S)
 
 
-def export_models(watch: Watch[Any], folder: Path) -> dict[str, Path]:
-    """Have every node that is up write its model; return the files by node."""
-    models = {
-        snapshot.name: folder / f"{snapshot.name}.safetensors" for snapshot in watch.look().up
-    }
+def export_models(
+    watch: Watch[Any], folder: Path, nodes: Sequence[Snapshot] | None = None
+) -> dict[str, Path]:
+    """Have these nodes, or all that are up, write their models; return the files by node."""
+    models = {node.name: folder / f"{node.name}.safetensors" for node in nodes or watch.look().up}
     for name, path in models.items():
-        watch.ask(name, "export", path=str(path))
-    watch.screen.say(f"exported: {len(models)} models")
+        watch.ask(name, "export", timeout_s=_EXPORT_S, path=str(path))
+    watch.screen.say(f"exported: {counted(len(models), 'model')}")
     return models

@@ -49,6 +49,7 @@ class Watch(Generic[ClusterT]):
         self, folder: Path, screen: Screen, view: View[ClusterT], flags: Iterable[str] = ()
     ) -> None:
         self.screen = screen
+        self.on_poll: Callable[[ClusterT], object] = lambda cluster: None
         self._view = view
         self._folder = folder
         self._flags = tuple(flags)
@@ -133,6 +134,7 @@ class Watch(Generic[ClusterT]):
     def look(self) -> ClusterT:
         """Poll and display all running nodes. Raises NodeError if one has exited unexpectedly."""
         cluster = self._view.cluster([self._look_at(name) for name in self._watched])
+        self.on_poll(cluster)
         self.screen.show(cluster, self._view)
         return cluster
 

@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from murmura.node.demo import watching
-from murmura.node.demo.scenarios.pipeline import faults, scenario
+from murmura.node.demo.runner import Fault, Swarm, train
+from murmura.node.demo.scenarios.pipeline import faults
 from murmura.node.demo.scenarios.pipeline.cluster import PipelineCluster, view
 from murmura.node.demo.watching import Watch
 from murmura.node.errors import NodeError, NotRunningError
@@ -33,7 +34,7 @@ class FakeNode:
 
     def __init__(self, folder: Path, *flags: str, command: Any = ()) -> None:
         self.name = folder.name
-        self.process = SimpleNamespace(poll=lambda: self.code)
+        self.process = SimpleNamespace(poll=lambda: self.code, kill=self.kill)
         self.code: int | None = None
         self._answers = list(self.scripts[self.name])
 
@@ -157,16 +158,37 @@ def test_a_killed_node_is_not_asked_any_more_and_counts_for_nothing(
     assert [snapshot.name for snapshot in cluster.hosting] == ["n2"]
 
 
-def test_leaving_is_said_and_the_last_picture_shows_nodes_that_have_drained(
-    nodes: dict[str, list[Any]], monkeypatch: pytest.MonkeyPatch
+def swarm_of(*faults: Fault[Any]) -> Swarm[PipelineCluster]:
+    return Swarm(
+        view=view(9),
+        start=lambda watch: watch.start("n1", role="hosts, trains"),
+        faults=faults,
+        is_done=lambda cluster: cluster.step == 9,
+    )
+
+
+def test_the_runner_injects_each_fault_at_its_step_and_reports_a_failed_exit(
+    nodes: dict[str, list[Any]], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    nodes["n1"] = [status(step=9, stage=0), {"step": 9, "bytes": 7}]
+    nodes["n1"] = [status(step=step) for step in (0, 3, 3, 4, 6, 6, 9)]
+    monkeypatch.setattr(watching, "stop_all", lambda nodes: dict.fromkeys(nodes, 74))
+    scheduled = [Fault(step, lambda watch: watch.look().step) for step in (3, 5)]
+    outcome = train(swarm_of(*scheduled), tmp_path, Notes())
+    assert [fault.finding for fault in scheduled] == [3, 6]
+    assert (outcome.cluster.step, outcome.models) == (9, [tmp_path / "n1.safetensors"])
+    assert "exit code 74" in outcome.failures[0]
+
+
+def test_leaving_is_said_and_the_last_picture_shows_nodes_that_have_drained(
+    nodes: dict[str, list[Any]], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    nodes["n1"] = [status(step=9, stage=0)]
     monkeypatch.setattr(watching, "stop_all", lambda nodes: dict.fromkeys(nodes, 0))
-    watch = watch_of(nodes)
+    screen = Notes()
     shown: list[PipelineCluster] = []
-    monkeypatch.setattr(watch.screen, "show", lambda cluster, view: shown.append(cluster))
-    assert scenario._leave(watch, Path("model")) == []
-    assert [what.split()[0].strip(":") for what in watch.screen.said] == [  # type: ignore[attr-defined]
+    monkeypatch.setattr(screen, "show", lambda cluster, view: shown.append(cluster))
+    assert train(swarm_of(), tmp_path, screen).failures == []
+    assert [what.split()[0].strip(":") for what in screen.said] == [
         "exported",
         "draining",
         "drained",

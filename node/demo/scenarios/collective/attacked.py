@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
-import shutil
 import sys
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import cycle, islice
 from pathlib import Path
-from typing import ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from murmura.node.demo import result
 from murmura.node.demo.comparison_process import compared
 from murmura.node.demo.plan import Plan, text_table, write_plan
-from murmura.node.demo.result import Options, Result
+from murmura.node.demo.result import Options, summary_text
+from murmura.node.demo.runner import Outcome, Scenario, Swarm, run_scenario
 from murmura.node.demo.scenarios.collective.attacker import HABITS
 from murmura.node.demo.scenarios.collective.cluster import CollectiveCluster, view
 from murmura.node.demo.screen import Screen
-from murmura.node.demo.story import NODE_FLAGS, START_STILL_S, start_nodes, until_all_train
+from murmura.node.demo.story import START_STILL_S, start_nodes, until_all_train
 from murmura.node.demo.watching import Watch
-from murmura.node.host.limits import processor
-from murmura.swarm.system.readings import process_age_s
 
 PEERS: Final = 8
 STEPS: Final = 480
@@ -52,46 +52,71 @@ class Figures(result.Figures):
         return self.loss / self.loss_clean
 
 
-@dataclass(frozen=True, slots=True)
-class _Swarm:
-    """The outcome of one of the two runs."""
+class AttackDemo(Scenario[CollectiveCluster, dict[str, Any], Figures]):
+    def __init__(self, options: Options, folder: Path, screen: Screen) -> None:
+        super().__init__(options, folder, screen)
+        self.steps = options.steps or STEPS
+        self._honest = [f"n{number + 1}" for number in range(PEERS - options.attackers)]
+        self._banned: list[frozenset[str]] = []
+        """The PeerIDs that each honest node has banned under attack."""
 
-    model: Path
-    banned: tuple[frozenset[str], ...]
-    """The PeerIDs that each honest node has banned."""
-    honest: frozenset[str]
-    attackers: frozenset[str]
-    failures: tuple[str, ...]
+    def swarms(self) -> Iterator[Swarm[CollectiveCluster]]:
+        yield self._swarm("clean", self.folder / "clean.toml", attackers=0)
+        attacked = self._swarm("attacked", self.run_file, attackers=self.options.attackers)
+        yield replace(attacked, on_done=self._read_bans)
 
+    def _swarm(self, name: str, run_file: Path, *, attackers: int) -> Swarm[CollectiveCluster]:
+        honest = len(self._honest)
+        _plan(run_file, data=self.options.data, steps=self.steps, peers=honest + attackers)
 
-def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Result:
-    """Run the scenario. Raises NodeError when it could not finish."""
-    steps = options.steps or STEPS
-    habits = [list(HABITS)[index % len(HABITS)] for index in range(options.attackers)]
-    plan = _plan(folder / "run.toml", data=options.data, steps=steps, peers=PEERS)
-    attacked = _train(plan, folder / "attacked", screen, habits, peers=PEERS)
-    honest = PEERS - len(habits)
-    plan = _plan(folder / "clean.toml", data=options.data, steps=steps, peers=honest)
-    clean = _train(plan, folder / "clean", screen, (), peers=honest)
-    found = compared(_TESTED, [plan.run_file, attacked.model, clean.model], folder, screen)
-    shutil.copyfile(attacked.model, model)
-    figures = Figures(
-        peers=PEERS,
-        attackers=len(habits),
-        attackers_banned=len(frozenset.intersection(*attacked.banned) & attacked.attackers),
-        honest_banned=len(frozenset().union(*attacked.banned) & attacked.honest),
-        steps=plan.run.training.steps,
-        loss=found["losses"][0],
-        loss_clean=found["losses"][1],
-        seconds=process_age_s(),
-        **processor(),
-    )
-    broken = _broken_bounds(figures, shortened=options.steps is not None)
-    return Result(
-        figures=figures.to_json(),
-        summary=_summary(figures),
-        broken=(*attacked.failures, *clean.failures, *broken),
-    )
+        def start(watch: Watch[CollectiveCluster]) -> None:
+            self.screen.say(f"start: {honest} honest peers, {attackers} Byzantine")
+            invite = start_nodes(watch, run_file, honest, role="trains")
+            for number, habit in enumerate(islice(cycle(HABITS), attackers), 1):
+                command = (*_ATTACKER, habit)
+                watch.start(f"a{number}", "--join", invite, role=f"lies: {habit}", command=command)
+            until_all_train(watch)
+
+        return Swarm(
+            name=name,
+            view=view(self.steps),
+            start=start,
+            is_done=lambda cluster: all(cluster.find(node).finished for node in self._honest),
+            still_s=START_STILL_S,
+        )
+
+    def _read_bans(self, watch: Watch[CollectiveCluster]) -> None:
+        lists = (watch.ask(name, "bans")["bans"] for name in self._honest)
+        self._banned = [frozenset(ban["peer_id"] for ban in bans) for bans in lists]
+        counts = ", ".join(str(len(peers)) for peers in self._banned)
+        self.screen.say(f"banned: {counts} by the honest peers")
+
+    def baseline(self, outcomes: Sequence[Outcome[CollectiveCluster]]) -> dict[str, Any]:
+        models = (outcome.models[0] for outcome in outcomes)
+        return compared(_TESTED, [self.run_file, *models], self.folder, self.screen)
+
+    def figures(
+        self, outcomes: Sequence[Outcome[CollectiveCluster]], baseline: dict[str, Any]
+    ) -> Figures:
+        cluster = outcomes[-1].cluster
+        honest = {cluster.find(name).peer_id for name in self._honest}
+        attackers = {snapshot.peer_id for snapshot in cluster.up} - honest
+        loss_clean, loss = baseline["losses"]
+        return Figures(
+            peers=PEERS,
+            attackers=self.options.attackers,
+            attackers_banned=len(frozenset.intersection(*self._banned) & attackers),
+            honest_banned=len(frozenset().union(*self._banned) & honest),
+            steps=self.steps,
+            loss=loss,
+            loss_clean=loss_clean,
+        )
+
+    def broken_bounds(self, figures: Figures, baseline: dict[str, Any]) -> Iterator[str]:
+        return _broken_bounds(figures, shortened=self.shortened)
+
+    def summary(self, figures: Figures, baseline: dict[str, Any]) -> str:
+        return _summary(figures)
 
 
 def _plan(run_file: Path, *, data: str, steps: int, peers: int) -> Plan:
@@ -133,37 +158,6 @@ verify = true
     return write_plan(run_file, text, kill_at=steps, join_at=steps)
 
 
-def _train(
-    plan: Plan, folder: Path, screen: Screen, habits: Sequence[str], *, peers: int
-) -> _Swarm:
-    """Train to the last step with honest peers, and attackers with the given behaviours."""
-    folder.mkdir()
-    names = [f"n{number + 1}" for number in range(peers - len(habits))]
-    with Watch(folder, screen, view(plan.run.training.steps), NODE_FLAGS) as watch:
-        screen.say(f"start: {len(names)} honest peers, {len(habits)} Byzantine")
-        invite = start_nodes(watch, plan.run_file, len(names), role="trains")
-        for number, habit in enumerate(habits):
-            name = f"a{number + 1}"
-            command = (*_ATTACKER, habit)
-            watch.start(name, "--join", invite, role=f"lies: {habit}", command=command)
-        until_all_train(watch)
-
-        def finished(cluster: CollectiveCluster) -> bool:
-            return all(cluster.find(name).finished for name in names)
-
-        cluster = watch.until(finished, what="the last average", still_s=START_STILL_S)
-        ids = {snapshot.name: snapshot.peer_id for snapshot in cluster.up}
-        banned = tuple(
-            frozenset(ban["peer_id"] for ban in watch.ask(name, "bans")["bans"]) for name in names
-        )
-        screen.say(f"banned: {', '.join(str(len(peers)) for peers in banned)} by the honest peers")
-        model = folder / "model.safetensors"
-        watch.ask(names[0], "export", path=str(model))
-        failures = tuple(watch.leave())
-    honest = frozenset(ids.pop(name) for name in names)
-    return _Swarm(model, banned, honest, frozenset(ids.values()), failures)
-
-
 def _broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
     if figures.honest_banned:
         yield f"{figures.honest_banned} honest peers are banned"
@@ -180,15 +174,16 @@ def _broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
 
 
 def _summary(figures: Figures) -> str:
-    return "\n".join(
-        [
-            "",
-            f"{'validation loss, nats per byte':<48}{figures.loss:>10.4f}",
-            f"{'  the honest peers alone':<48}{figures.loss_clean:>10.4f}",
-            "",
-            f"{figures.attackers_banned} of {figures.attackers} attackers are banned by every honest peer, "
-            f"and {figures.honest_banned} honest ones by any.",
-            f"{figures.peers} peers, {figures.steps} steps, {figures.seconds:.0f} s on {figures.cores} cores ({figures.processor}).",
-            "",
-        ]
+    rows = [
+        ("validation loss, nats per byte", f"{figures.loss:.4f}"),
+        ("  the honest peers alone", f"{figures.loss_clean:.4f}"),
+    ]
+    return summary_text(
+        rows,
+        f"{figures.attackers_banned} of {figures.attackers} attackers are banned by every honest peer, "
+        f"and {figures.honest_banned} honest ones by any.",
+        f"{figures.peers} peers, {figures.steps} steps, {figures.timing}.",
     )
+
+
+run = partial(run_scenario, AttackDemo)

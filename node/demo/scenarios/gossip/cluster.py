@@ -34,6 +34,8 @@ class GossipSnapshot(Snapshot):
 class GossipCluster(Cluster[GossipSnapshot]):
     """All peers of a gossip run."""
 
+    SHARES_STEPS: ClassVar[bool] = False
+
     @property
     def mean_exchanges(self) -> float:
         return mean(snapshot.exchanges for snapshot in self.up) or 0.0

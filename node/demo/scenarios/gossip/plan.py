@@ -9,6 +9,8 @@ from murmura.node.demo.plan import Plan, write_plan
 
 PEERS: Final = 8
 STEPS: Final = 400
+TARGET: Final = 90.0
+"""Accuracy in percent, over all live peers."""
 BATCH_EVERY_S: Final = 0.1
 """A batch takes only 1 ms. At this pace, eight nodes on two cores can push after every batch."""
 

@@ -12,19 +12,16 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 import torch
-from safetensors.torch import load_file
 
+from murmura.node.demo.baseline import exported_module, trained_alone, with_training
 from murmura.node.demo.comparison_process import tell
-from murmura.node.demo.scenarios.gossip.plan import PEERS
+from murmura.node.demo.scenarios.gossip.plan import PEERS, TARGET
 from murmura.node.demo.scenarios.gossip.simulated import Events, SimulatedSwarm
 from murmura.node.run.file import read_run_file
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import RunSpec
-from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import ClassificationTask, ShuffledBatches, open_task
 
-TARGET: Final = 90.0
-"""Accuracy in percent, over all live peers."""
 PLAIN_STEPS: Final = 3.5
 """The plain run's step cap, as a multiple of ours. A missed target counts as the last step."""
 PLAIN: Final = {"correct": False, "clip": False, "variance_factor": 0.0, "own_share": 0.5}
@@ -37,7 +34,7 @@ def main(run_file: Path, events: Events, models: list[Path]) -> None:
     run = read_run_file(run_file)
     task = cast("ClassificationTask", open_task(run))
     tell({"doing": "testing the models of the swarm"})
-    found = [_accuracy_of(run, task, model) for model in models]
+    found = [task.evaluate(exported_module(run, task, model)).accuracy or 0.0 for model in models]
     tell({"doing": "training on all data in one process"})
     reference = _train(run, task, part=None, salt=b"reference")
     tell({"doing": "training on each partition alone"})
@@ -56,13 +53,6 @@ def main(run_file: Path, events: Events, models: list[Path]) -> None:
     )
 
 
-def _accuracy_of(run: RunSpec, task: ClassificationTask, model: Path) -> float:
-    """Return an exported model's test accuracy in percent."""
-    module = task.build(run.seed)
-    module.load_state_dict(load_file(model), strict=True)
-    return task.evaluate(module).accuracy or 0.0
-
-
 def _train(run: RunSpec, task: ClassificationTask, *, part: int | None, salt: bytes) -> float:
     """Train one model on a shard or on all data, for as many batches as a peer."""
     if part is None:
@@ -71,16 +61,12 @@ def _train(run: RunSpec, task: ClassificationTask, *, part: int | None, salt: by
         batches: Any = ShuffledBatches(samples, size, seed=f"{run.seed}:{salt.hex()}")
     else:
         batches = task.batches(part, salt=salt)
-    learner = Learner(run, task, batches, seed=run.seed)
-    for _ in range(run.training.steps):
-        learner.train_batch()
-    return learner.evaluate().accuracy or 0.0
+    return trained_alone(run, task, batches).evaluate().accuracy or 0.0
 
 
 def _plain(run: RunSpec, task: ClassificationTask, events: Events) -> tuple[float | None, float]:
     """Return plain gossip's exchanges to the target, given the demo's events, and its accuracy."""
-    steps = int(PLAIN_STEPS * run.training.steps)
-    longer = dataclasses.replace(run, training=dataclasses.replace(run.training, steps=steps))
+    longer = with_training(run, steps=int(PLAIN_STEPS * run.training.steps))
     spec = dataclasses.replace(run.settings(GossipSpec), neighbours_to_start=0, **PLAIN)  # type: ignore[arg-type]
     course = SimulatedSwarm(longer, task, spec, peers=PEERS, seed=run.seed).play(events)
     return course.first_at(TARGET), course.accuracy[-1]

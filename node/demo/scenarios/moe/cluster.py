@@ -33,6 +33,8 @@ class MoeSnapshot(Snapshot):
 class MoeCluster(Cluster[MoeSnapshot]):
     """All nodes of a moe run."""
 
+    SHARES_STEPS: ClassVar[bool] = False
+
     @property
     def hosted(self) -> int:
         """Experts on nodes that are up."""

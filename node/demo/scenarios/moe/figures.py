@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import ClassVar, Final
 
@@ -35,6 +35,8 @@ class Figures(result.Figures):
     nodes_killed: int
     nodes_joined: int
     """Joining nodes that hosted experts and trained."""
+    one_process_by_rate: Sequence[Sequence[float]] = ()
+    """Each multiple of the learning rate that the baseline tried, with its loss."""
 
     @property
     def loss_ratio_to_one_process(self) -> float:

@@ -14,23 +14,20 @@ from pathlib import Path
 from typing import Final
 
 import torch
-from safetensors.torch import load_file
 from torch import nn
 
 from murmura.moe.model import build_local, mixtures
+from murmura.node.demo.baseline import HELD_OUT, exported_module, trained_alone, with_training
 from murmura.node.demo.comparison_process import tell
 from murmura.node.run.file import read_run_file
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, RunSpec
 from murmura.swarm.kinds.opening import open_text
-from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import Batch, TextTask
 
 RATES: Final = (1.2, 2.0, 3.0)
 """Multiples of the run's learning rate. The best one is the baseline."""
-HELD_OUT: Final = 512
-"""Sequences."""
 
 
 class LocalTask(TextTask):
@@ -60,23 +57,15 @@ class LocalTask(TextTask):
 def main(run_file: Path, peers: list[PeerID], models: list[Path]) -> None:
     """Print progress and the comparison."""
     torch.set_num_threads(2)
-    run = read_run_file(run_file)
-    training = dataclasses.replace(run.training, evaluation_samples=HELD_OUT)
-    run = dataclasses.replace(run, training=training)
+    run = with_training(read_run_file(run_file), evaluation_samples=HELD_OUT)
     task = LocalTask(run, open_text(run))
     tell({"doing": "testing the models of the swarm"})
-    found = [_loss_of(run, task, model) for model in models]
+    found = [task.held_out(exported_module(run, task, model)) for model in models]
     by_rate = {}
     for factor in RATES:
         tell({"doing": f"training in one process at {factor:g} times the rate"})
         by_rate[factor] = _train(run, task, peers, factor)
     tell({"losses": found, "by_rate": list(by_rate.items()), "loss": min(by_rate.values())})
-
-
-def _loss_of(run: RunSpec, task: LocalTask, model: Path) -> float:
-    module = task.build(run.seed)
-    module.load_state_dict(load_file(model), strict=True)
-    return task.held_out(module)
 
 
 def _train(run: RunSpec, task: LocalTask, peers: list[PeerID], factor: float) -> float:
@@ -93,10 +82,7 @@ def _train(run: RunSpec, task: LocalTask, peers: list[PeerID], factor: float) ->
         parts = [batches(index) for batches in drawn]
         return Batch(torch.cat([p.x for p in parts]), torch.cat([p.y for p in parts]))
 
-    learner = Learner(faster, task, batch, seed=run.seed)
-    for _ in range(run.training.steps):
-        learner.train_batch()
-    return task.held_out(learner.hosted.module)
+    return task.held_out(trained_alone(faster, task, batch).hosted.module)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
 """The `pipeline` demo: six local nodes train, some are killed, one joins, and the result is checked.
 
 scenario        the scenario, from the run file to the verdict
+base            the run and the baseline, which the variants share
 plan            the run and its fault schedule
 cluster         node snapshots
 faults          kill the leader while it holds work, kill a trainer, add a node late

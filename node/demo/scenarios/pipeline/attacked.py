@@ -3,34 +3,28 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
-from pathlib import Path
 from typing import ClassVar, Final
 
 from murmura.node.demo import result
-from murmura.node.demo.result import Options, Result
-from murmura.node.demo.scenarios.pipeline.accounts import audit, merge_journals
-from murmura.node.demo.scenarios.pipeline.cluster import PipelineCluster, view
-from murmura.node.demo.scenarios.pipeline.comparison import Comparison, compare
+from murmura.node.demo.runner import Outcome, Swarm, run_scenario
+from murmura.node.demo.scenarios.pipeline.base import Baseline, PipelineScenario
+from murmura.node.demo.scenarios.pipeline.cluster import PipelineCluster
+from murmura.node.demo.scenarios.pipeline.comparison import Comparison
 from murmura.node.demo.scenarios.pipeline.figures import DECIMALS, SECONDS_MAX
-from murmura.node.demo.scenarios.pipeline.plan import REPLICAS, STAGES, STEPS, Plan, make_plan
-from murmura.node.demo.screen import Screen
-from murmura.node.demo.story import NODE_FLAGS, START_STILL_S, start_nodes
+from murmura.node.demo.scenarios.pipeline.plan import REPLICAS, STAGES
+from murmura.node.demo.story import START_STILL_S, start_nodes
 from murmura.node.demo.watching import Watch
-from murmura.node.host.limits import processor
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.swarm.pipeline.recovery.journal import read_journal
-from murmura.swarm.system.readings import process_age_s
 
 NODES: Final = STAGES * REPLICAS + 1
 LOSS_RATIO_MAX: Final = 1.05
 """Allows for relearning what was trained on corrupted values."""
 _STAGE: Final = 1
 _ATTACKER: Final = (sys.executable, "-P", "-m", "murmura.node.demo.scenarios.pipeline.attacker")
-_EXPORT_S: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,59 +53,13 @@ class Figures(result.Figures):
         return self.final_loss / self.reference_loss
 
 
-def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Result:
-    """Run the scenario. Raises NodeError when it could not finish."""
-    plan = make_plan(
-        folder / "run.toml", data=options.data, steps=options.steps or STEPS, dtype=options.dtype
-    )
-    attacker, failures = _train(plan, folder, model, screen)
-    screen.say("comparing: the same model on the same batches, in one process")
-    comparison = compare(
-        plan.run_file,
-        model,
-        folder / "reference.log",
-        on_step=lambda step, loss: screen.progress(f"one process: step {step}, loss {loss:.3f}"),
-    )
-    journals = [list(read_journal(path)) for path in folder.glob("*/runs/*/records.msgpack")]
-    accounts = audit(journals, stages=STAGES, expected=comparison.trained_on)
-    records, _ = merge_journals(journals)
-    removed = {
-        member.peer
-        for before, record in pairwise(records)
-        for member in before.members
-        if member.peer not in record.view and member.peer not in record.let_go
-    }
-    figures = Figures(
-        nodes=NODES,
-        attackers=1,
-        attackers_removed=len(removed & {attacker}),
-        honest_removed=len(removed - {attacker}),
-        steps=max((record.step for record in records), default=0),
-        steps_with_attackers=len({r.step for r in records if attacker in r.view and r.step}),
-        initial_loss=comparison.initial_loss,
-        final_loss=comparison.final_loss,
-        reference_loss=comparison.reference_loss,
-        microbatches_expected=accounts.expected,
-        microbatches_missing=accounts.missing,
-        microbatches_repeated=accounts.repeated,
-        seconds=process_age_s(),
-        **processor(),
-    )
-    broken = broken_bounds(figures, shortened=options.steps is not None)
-    return Result(
-        figures=figures.to_json(),
-        summary=_summary(figures, comparison),
-        broken=(*failures, *accounts.problems, *broken),
-    )
+class AttackDemo(PipelineScenario[Figures]):
+    def swarms(self) -> Iterator[Swarm[PipelineCluster]]:
+        yield self.swarm(self._start)
 
-
-def _train(plan: Plan, folder: Path, model: Path, screen: Screen) -> tuple[PeerID, list[str]]:
-    """Train to the last step, and return the attacker and any shutdown failures."""
-    pipeline = pipeline_of(plan.run)
-    flags = (*NODE_FLAGS, "--data", pipeline.data.pattern)
-    with Watch(folder, screen, view(pipeline.steps), flags) as watch:
-        screen.say(f"start: {NODES - 1} honest nodes, and a Byzantine one")
-        invite = start_nodes(watch, plan.run_file, NODES - 1, role="hosts, trains")
+    def _start(self, watch: Watch[PipelineCluster]) -> None:
+        self.screen.say(f"start: {NODES - 1} honest nodes, and a Byzantine one")
+        invite = start_nodes(watch, self.run_file, NODES - 1, role="hosts, trains")
         wish = ("--stage", str(_STAGE))
         watch.start("a1", "--join", invite, *wish, role="Byzantine", command=_ATTACKER)
         watch.until(
@@ -119,15 +67,35 @@ def _train(plan: Plan, folder: Path, model: Path, screen: Screen) -> tuple[PeerI
             what="the Byzantine node",
             still_s=START_STILL_S,
         )
-        attacker = PeerID.from_text(watch.look().find("a1").peer_id)
 
-        def finished(cluster: PipelineCluster) -> bool:
-            honest = [snapshot for snapshot in cluster.hosting if snapshot.name != "a1"]
-            return all((snapshot.step or 0) >= pipeline.steps for snapshot in honest)
+    def is_done(self, cluster: PipelineCluster) -> bool:
+        return super().is_done(PipelineCluster([each for each in cluster.up if each.name != "a1"]))
 
-        watch.until(finished, what="the last step")
-        watch.ask("n1", "export", timeout_s=_EXPORT_S, path=str(model))
-        return attacker, watch.leave()
+    def figures(self, outcomes: Sequence[Outcome[PipelineCluster]], baseline: Baseline) -> Figures:
+        attacker = PeerID.from_text(outcomes[0].cluster.find("a1").peer_id)
+        records = baseline.records
+        removed = {
+            member.peer
+            for before, record in pairwise(records)
+            for member in before.members
+            if member.peer not in record.view and member.peer not in record.let_go
+        }
+        return Figures(
+            nodes=NODES,
+            attackers=1,
+            attackers_removed=len(removed & {attacker}),
+            honest_removed=len(removed - {attacker}),
+            steps_with_attackers=len({r.step for r in records if attacker in r.view and r.step}),
+            initial_loss=baseline.comparison.initial_loss,
+            **baseline.figures(),
+        )
+
+    def broken_bounds(self, figures: Figures, baseline: Baseline) -> Iterator[str]:
+        yield from baseline.accounts.problems
+        yield from broken_bounds(figures, shortened=self.shortened)
+
+    def summary(self, figures: Figures, baseline: Baseline) -> str:
+        return _summary(figures, baseline.comparison)
 
 
 def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
@@ -161,7 +129,10 @@ def _summary(figures: Figures, comparison: Comparison) -> str:
             f" the run; in {figures.steps_with_attackers} of {figures.steps} steps it was a member.",
             f"Of {figures.microbatches_expected:,} microbatches {figures.microbatches_missing} are missing and "
             f"{figures.microbatches_repeated} were counted again.",
-            f"{comparison.parameters:,} parameters, {figures.seconds:.0f} s on {figures.cores} cores ({figures.processor}).",
+            f"{comparison.parameters:,} parameters, {figures.timing}.",
             "",
         )
     )
+
+
+run = partial(run_scenario, AttackDemo)

@@ -56,7 +56,7 @@ def _on_the_way(
 ) -> Iterator[str]:
     yield (
         f"{figures.steps} steps, {figures.tokens:,} tokens, {figures.nodes_started} nodes, "
-        f"{figures.seconds:.0f} s on {figures.cores} cores ({figures.processor})."
+        f"{figures.timing}."
     )
     yield (
         f"{node.name}, which led, was killed in step {node.step} with {node.held}: "
