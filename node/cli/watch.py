@@ -98,7 +98,8 @@ class Watched:
         else:  # a mode without a picture shows the values that it declares
             lines = service_lines(view.mode, dict(section)) if section else ()
             swarm = Group(*map(Text, lines), _members(view, section))
-        resources = resources_line(report["resources"], report["limits"])
+        footer = [resources_line(report["resources"], report["limits"])]
+        footer += [f"address    {address}" for address in report["node"]["addresses"][:1]]
         return Group(
             *parts,
             *_heading(view),
@@ -107,7 +108,7 @@ class Watched:
             _curve(self._rate_name, self._rate, curve_width),
             *_facts(view),
             Panel(swarm, title="swarm", box=box.ROUNDED),
-            Text(resources, style="dim", overflow="ellipsis", no_wrap=True),
+            *(Text(line, "dim", overflow="ellipsis", no_wrap=True) for line in footer),
         )
 
 

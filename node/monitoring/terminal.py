@@ -68,14 +68,13 @@ def _facts(view: StatusView) -> Iterator[str]:
     if others and figures.speedup is not None:
         yield f"{figures.speedup:.1f}x this machine alone"
     left_s = view.activity.seconds_left
-    if problems := [notice.text for notice in view.notices if notice.kind == "problem"]:
-        yield from problems
-    elif view.activity.waiting_for:
-        yield f"waiting for {view.activity.waiting_for}"
-        if left_s and figures.step:
-            yield f"{duration(left_s)} of training left"
-    elif left_s is not None:
-        yield f"{duration(left_s)} left"
+    problems = [notice.text for notice in view.notices if notice.kind == "problem"]
+    yield from problems
+    waits = view.activity.waiting_for
+    if waits and not any(waits in problem for problem in problems):
+        yield f"waiting for {waits}"
+    if left_s is not None and figures.step and not problems:
+        yield f"{duration(left_s)} of training left" if waits else f"{duration(left_s)} left"
 
 
 def end_lines(

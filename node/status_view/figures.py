@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from murmura.node.status_view.activity import Activity
 from murmura.node.status_view.members import Members
-from murmura.node.status_view.sections import Section
+from murmura.node.status_view.sections import Section, Status, section_of
 from murmura.protocols.shown import duration
 
 
@@ -19,6 +19,7 @@ class Figures:
     steps: int | None
     loss: float | None
     validation_loss: float | None
+    validation_step: int | None
     initial_loss: float | None
     best_loss: float | None
     best_step: int | None
@@ -47,7 +48,8 @@ def figure_text(value: float | None) -> str | None:
     return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.4g}"
 
 
-def figures_of(section: Section, members: Members, activity: Activity) -> Figures:
+def figures_of(report: Status, members: Members, activity: Activity) -> Figures:
+    section = section_of(report)
     count = section.get("peers")
     present = {members.own_id, *(each.peer_id for each in members.others if each.takes_part)}
     if count and any(row["peer_id"] not in present for row in section.get("members", ())):
@@ -58,6 +60,7 @@ def figures_of(section: Section, members: Members, activity: Activity) -> Figure
         steps=section.get("steps"),
         loss=section.get("loss"),
         validation_loss=section.get("held_out_loss"),
+        validation_step=_validation_step(report.get("history")),
         initial_loss=section.get("initial_held_out_loss"),
         best_loss=section.get("best_held_out_loss"),
         best_step=section.get("best_step"),
@@ -71,12 +74,23 @@ def figures_of(section: Section, members: Members, activity: Activity) -> Figure
     )
 
 
+def _validation_step(history: Section | None) -> int | None:
+    """Return the step since which the validation loss is known, if the curves were fetched too."""
+    if history is None:
+        return None
+    losses = history["held_out_loss"]
+    points = zip(history["step"], losses, strict=True)
+    return next((step for step, loss in points if loss == losses[-1]), None)
+
+
 def tiles_of(figures: Figures, activity: Activity) -> Iterator[Tile]:
     step = figure_text(figures.step)
     rate = figures.run_samples_per_second or figures.samples_per_second
     yield Tile("step", f"{step} of {figures.steps:,}" if step and figures.steps else step)
     yield Tile("training loss", figure_text(figures.loss))
-    yield Tile("validation loss", figure_text(figures.validation_loss))
+    validation = figure_text(figures.validation_loss)
+    since = "" if figures.validation_step is None else f" at {figures.validation_step:,}"
+    yield Tile("validation loss", validation and validation + since)
     yield Tile("samples/s", figure_text(rate))
     yield Tile("members", figure_text(figures.members))
     if activity.seconds_left is not None:

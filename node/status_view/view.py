@@ -69,7 +69,7 @@ def view_of(status: Status) -> StatusView:
     members = members_of(report)
     stages = tuple(stages_of(section, members))
     activity = activity_of(report, members, stages)
-    figures = figures_of(section, members, activity)
+    figures = figures_of(report, members, activity)
     answers = _answers(section)
     score = answers_text(answers)
     task = report.get("computing")

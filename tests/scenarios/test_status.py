@@ -146,14 +146,14 @@ def test_a_member_without_the_service_is_listed_until_it_dies(monkeypatch):
 
 def test_an_export_of_a_named_run_advises_exports_of_that_run(monkeypatch):
     advice = "`murmura export --best PATH` writes the better model"
-    monkeypatch.setattr(ValidationHistory, "export_advice", (advice,))
+    monkeypatch.setattr(ValidationHistory, "warnings", (advice,))
 
     async def scenario(world):
         a, _ = await training(world, "collective", a="", b="")
         await a.stop()
         for line in ("export first one", "checkpoints export two --run first"):
             assert "`murmura export first --best PATH" in (await a.murmura(line)).stderr
-        assert advice in (await a.murmura("export three")).stderr
+        assert "`murmura export --best PATH" in (await a.murmura("export three")).stderr
         shutil.rmtree(next(a.state_dir.glob("runs/*/checkpoints/best")))
         assert "`murmura export first PATH" in (await a.murmura("export first four --best")).stderr
 

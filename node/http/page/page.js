@@ -240,7 +240,7 @@ function showActivity({ activity, run_name: name }) {
   byId("state").className = `badge ${activity.tone}`;
   byId("finished").hidden = !activity.is_finished;
   const reason = activity.idle_reason || (activity.waiting_for && `waiting for ${activity.waiting_for}`);
-  byId("reason").replaceChildren(...withCode(reason));
+  byId("reason").replaceChildren(...withCode(word === "training" ? "" : reason)); // the waits within a step would flicker
 }
 
 function showSwarm(section, view) {
@@ -280,7 +280,7 @@ function showStatus(status) {
   showSamples(section);
   showSwarm(section, view);
   list(byId("part"), [
-    ["state", view.activity.word + view.activity.detail], ["computing", view.computing],
+    ["state", view.activity.word + view.activity.detail], ["waiting for", view.activity.waiting_for], ["computing", view.computing],
     ...PARTS.map(([key, name, unit]) => [name, section[key], unit]), ...pairs(view.work), ...pairs(view.membership),
   ]);
   list(byId("machine"), [
