@@ -29,7 +29,7 @@ from murmura.node.control.handlers.commands import command_table
 from murmura.node.control.server import ControlServer, listen
 from murmura.node.errors import what_a_person_can_fix as what_a_person_can_fix
 from murmura.node.host import logs
-from murmura.node.host.config import Effective, NodeConfig
+from murmura.node.host.config import EffectiveSettings, NodeConfig
 from murmura.node.host.hints import complete_hints
 from murmura.node.host.identity import Identity
 from murmura.node.host.limits import cap_library_threads
@@ -67,7 +67,9 @@ OpenNetwork: TypeAlias = Callable[
 _OF_ONE_START: Final = frozenset({"--new-epoch", "--new-swarm", "--start-over"})
 
 
-def run_daemon(effective: Effective, *, new_epoch: bool = False, job: Job | None = None) -> None:
+def run_daemon(
+    effective: EffectiveSettings, *, new_epoch: bool = False, job: Job | None = None
+) -> None:
     """Run a node until it has drained and stopped. Raises NodeError for user-fixable errors.
 
     A node that drained in order to pause re-executes its program in this process.
@@ -87,7 +89,7 @@ def run_daemon(effective: Effective, *, new_epoch: bool = False, job: Job | None
 
 
 def run_once(
-    effective: Effective,
+    effective: EffectiveSettings,
     run_loop: Callable[[Callable[..., Awaitable[bool]]], bool],
     *,
     new_epoch: bool,
@@ -119,7 +121,7 @@ def run_once(
     return None
 
 
-def _make_last_run(effective: Effective, membership: Membership) -> None:
+def _make_last_run(effective: EffectiveSettings, membership: Membership) -> None:
     """A join counts only once a member has answered, or the node has trained without one."""
 
     def keep() -> None:

@@ -14,7 +14,7 @@ from murmura.node.amendments.text import with_amended_text
 from murmura.node.control.client import open_control
 from murmura.node.errors import BusyError, NodeError
 from murmura.node.history.event_file import require_tensorboard
-from murmura.node.host.config import Effective
+from murmura.node.host.config import EffectiveSettings
 from murmura.node.host.files import exclusive, kept_from_cleaners, write_atomically
 from murmura.node.host.identity import Identity
 from murmura.node.host.limits import raise_descriptor_limit
@@ -38,7 +38,7 @@ _ASK_S: Final = 2.0
 class Startup:
     """State resolved before the event loop starts."""
 
-    effective: Effective
+    effective: EffectiveSettings
     identity: Identity
     membership: Membership
     descriptors_max: int
@@ -50,7 +50,7 @@ class Startup:
 
 @contextmanager
 def prepared(
-    effective: Effective, *, run: RunSpec | None = None, new_epoch: bool = False
+    effective: EffectiveSettings, *, run: RunSpec | None = None, new_epoch: bool = False
 ) -> Iterator[Startup]:
     """Create directories, lock, load identity and run; unlink the socket on exit. Raises NodeError."""
     config = effective.config
@@ -102,7 +102,7 @@ def _for_run(paths: Paths) -> str:
 
 
 @contextmanager
-def _undoing_failed_join(effective: Effective) -> Iterator[None]:
+def _undoing_failed_join(effective: EffectiveSettings) -> Iterator[None]:
     """Remove a directory that this start has made for a run that no peer has sent."""
     paths = effective.paths
     invite = read_invite(effective.config)

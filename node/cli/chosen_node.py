@@ -10,7 +10,7 @@ from murmura.node.control.client import ControlClient, open_control
 from murmura.node.host.paths import Paths
 
 if TYPE_CHECKING:
-    from murmura.node.host.config import Effective
+    from murmura.node.host.config import EffectiveSettings
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +23,7 @@ class ChosenNode:
     run: str | None = None
     """The name of a stored run, in place of the last one."""
 
-    def settings(self, **flags: object) -> Effective:
+    def settings(self, **flags: object) -> EffectiveSettings:
         """Read its settings, with further flags. A flag that is None was not given."""
         from murmura.node.host.config import load
 

@@ -11,7 +11,7 @@ import click
 import psutil
 
 from murmura.node.errors import ConfigError
-from murmura.node.host.config import Effective
+from murmura.node.host.config import EffectiveSettings
 from murmura.node.host.hints import complete_hints
 from murmura.node.host.systemd import Supervisor
 from murmura.node.run.choice import Choice
@@ -24,7 +24,7 @@ from murmura.protocols.shown import counted, shown
 from murmura.swarm.data.examples.report import listed
 
 
-def choice_of(effective: Effective, run: RunSpec | None) -> Choice | None:
+def choice_of(effective: EffectiveSettings, run: RunSpec | None) -> Choice | None:
     """Return the run of the run file or the invite, if there is either. Raises ConfigError."""
     invite = read_invite(effective.config)
     join = effective.setting("join")
@@ -39,7 +39,9 @@ def choice_of(effective: Effective, run: RunSpec | None) -> Choice | None:
     return Choice.of(effective, invite.run, spec)
 
 
-def check_starting_options(effective: Effective, choice: Choice, options: Sequence[str]) -> None:
+def check_starting_options(
+    effective: EffectiveSettings, choice: Choice, options: Sequence[str]
+) -> None:
     """Raise ConfigError if these options ask for a new run, but an existing one would be joined."""
     setting = choice.setting
     invite = read_invite(effective.config)
@@ -60,7 +62,7 @@ def check_starting_options(effective: Effective, choice: Choice, options: Sequen
 
 
 def confirm_data(
-    effective: Effective, choice: Choice, *, has_text: bool, names_settings: bool
+    effective: EffectiveSettings, choice: Choice, *, has_text: bool, names_settings: bool
 ) -> None:
     """Ask before new data enters a run, unless the command names both. Raises ConfigError, Abort.
 
@@ -94,7 +96,7 @@ def confirm_data(
         )
 
 
-def _confirm_added_files(effective: Effective, choice: Choice) -> None:
+def _confirm_added_files(effective: EffectiveSettings, choice: Choice) -> None:
     folder = effective.paths.run_dir(choice.run_id)
     place = _place(effective) if effective.config.data else stored_place(folder)
     if added := added_files(folder, place):
@@ -102,7 +104,7 @@ def _confirm_added_files(effective: Effective, choice: Choice) -> None:
         _ask(effective, choice, f"{files} would enter the run {choice.title}")
 
 
-def _ask(effective: Effective, choice: Choice, what: str) -> None:
+def _ask(effective: EffectiveSettings, choice: Choice, what: str) -> None:
     new_run = complete_hints(_new_run_command(effective, ["--private"]))
     click.echo(
         f"{what}, because {choice.reason}.\n"
@@ -113,7 +115,7 @@ def _ask(effective: Effective, choice: Choice, what: str) -> None:
     click.confirm("Use this data in that run?", abort=True, err=True)
 
 
-def _has_new_data(effective: Effective, choice: Choice) -> bool:
+def _has_new_data(effective: EffectiveSettings, choice: Choice) -> bool:
     """A run on shared data takes nothing but the data that has its hash."""
     if not effective.config.data or (choice.spec and not choice.spec.has_own_data):
         return False
@@ -122,15 +124,15 @@ def _has_new_data(effective: Effective, choice: Choice) -> bool:
     return _place(effective) not in (last_data_of(paths, run), stored_place(paths.run_dir(run)))
 
 
-def _is_used_elsewhere(effective: Effective) -> bool:
+def _is_used_elsewhere(effective: EffectiveSettings) -> bool:
     return _place(effective) in map(stored_place, effective.paths.state_dir.glob("runs/*"))
 
 
-def _place(effective: Effective) -> str:
+def _place(effective: EffectiveSettings) -> str:
     return str(Path(effective.config.data).expanduser().absolute())
 
 
-def _new_run_command(effective: Effective, options: Sequence[str]) -> str:
+def _new_run_command(effective: EffectiveSettings, options: Sequence[str]) -> str:
     words = ["murmura run", shlex.quote(shown(effective.config.data or "PATH")), *options]
     words += [f'--{key} ""' for key in ("join", "run") if effective.setting(key).is_configured]
     return f"`{' '.join(words)}`"

@@ -18,7 +18,7 @@ from murmura.node.cli.options import (
 from murmura.protocols.shown import shown
 
 if TYPE_CHECKING:
-    from murmura.node.host.config import Effective
+    from murmura.node.host.config import EffectiveSettings
     from murmura.swarm.inference.source import Source
 
 temperature_option = click.option(
@@ -70,7 +70,7 @@ def compute_options(function: F) -> F:
     return function
 
 
-def load_settings(node: ChosenNode, **flags: str | int | None) -> Effective:
+def load_settings(node: ChosenNode, **flags: str | int | None) -> EffectiveSettings:
     """Read the node's settings with these flags, and load torch with its threads. Raises NodeError."""
     from murmura.node.host.container import cores_available
     from murmura.swarm.hosting.threads import load_torch

@@ -7,13 +7,15 @@ import os
 import click
 
 from murmura.node.cli.options import print_note
-from murmura.node.host.config import Effective
+from murmura.node.host.config import EffectiveSettings
 from murmura.node.run.file import written_pattern
 from murmura.node.run.last_run import NAMED, with_stored_run
 from murmura.node.stored.catalogue import find_run, generated_files, is_run_name
 
 
-def with_named_run(effective: Effective, text: str, *, start_over: bool) -> tuple[Effective, str]:
+def with_named_run(
+    effective: EffectiveSettings, text: str, *, start_over: bool
+) -> tuple[EffectiveSettings, str]:
     """Resume the run that --run or TEXT names, if either does. A path wins over a name.
 
     Returns the settings, and TEXT unless it was the name. Raises NodeError.

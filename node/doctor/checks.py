@@ -26,7 +26,7 @@ from murmura.node.doctor.reachability import (
 )
 from murmura.node.doctor.transport import startable_p2pd
 from murmura.node.errors import ConfigError, NodeError, file_error
-from murmura.node.host.config import Effective, NodeConfig, flag_name
+from murmura.node.host.config import EffectiveSettings, NodeConfig, flag_name
 from murmura.node.host.container import cores_available, memory_limit_bytes
 from murmura.node.host.files import write_atomically
 from murmura.node.host.http_address import parse_address
@@ -53,7 +53,7 @@ _PACKAGES: Final = ("torch", "trio", "hivemind", "cryptography", "msgpack")
 _WRITTEN_BYTES: Final = 1 << 20
 
 
-def examine(effective: Effective) -> Iterator[Finding]:
+def examine(effective: EffectiveSettings) -> Iterator[Finding]:
     """Yield one finding per check. Starts no node, but creates the directories like `murmura run`."""
     config = effective.config
     paths = effective.paths
@@ -95,7 +95,7 @@ def _try(name: str, say: Callable[[], str], check: Callable[[], object] = lambda
         return Finding(name, False, error.reason, error.hint)
 
 
-def _identity(effective: Effective) -> str:
+def _identity(effective: EffectiveSettings) -> str:
     path = effective.paths.identity
     if not path.exists():
         return "none yet; created on first start"

@@ -314,7 +314,7 @@ class Setting:
 
 
 @dataclass(frozen=True, slots=True)
-class Effective:
+class EffectiveSettings:
     """All settings as they apply, ready to be shown."""
 
     config: NodeConfig
@@ -324,11 +324,11 @@ class Effective:
     def setting(self, key: str) -> Setting:
         return next(item for item in self.settings if item.key == key)
 
-    def with_values(self, origin: str, /, **values: Any) -> Effective:
+    def with_values(self, origin: str, /, **values: Any) -> EffectiveSettings:
         """Return a copy in which these settings come from `origin`."""
         config = dataclasses.replace(self.config, **values)
         origins = {item.key: item.origin for item in self.settings} | dict.fromkeys(values, origin)
-        return Effective(config, self.paths, _settings(config, origins))
+        return EffectiveSettings(config, self.paths, _settings(config, origins))
 
 
 def flag_name(key: str) -> str:
@@ -346,7 +346,7 @@ def load(
     *,
     environ: Mapping[str, str] | None = None,
     config_file: Path | None = None,
-) -> Effective:
+) -> EffectiveSettings:
     """Gather all settings and check them together.
 
     Args:
@@ -378,7 +378,7 @@ def load(
             f"{origin}: {error}",
             f"write {line}" if line else "`murmura run --help` describes every setting",
         ) from error
-    return Effective(config, _paths(config, environ), _settings(config, origins))
+    return EffectiveSettings(config, _paths(config, environ), _settings(config, origins))
 
 
 _pinned: Final[list[TomlFile | None]] = []

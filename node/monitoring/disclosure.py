@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import trio
 
-from murmura.node.host.config import Effective, NodeConfig
+from murmura.node.host.config import EffectiveSettings, NodeConfig
 from murmura.node.host.logs import DISPLAY
 from murmura.node.modes import info_of
 from murmura.node.monitoring.traffic import expected_traffic
@@ -18,7 +18,7 @@ from murmura.protocols.run import RunSpec
 log = logging.getLogger(__name__)
 
 
-async def disclose(participation: Participation, effective: Effective) -> None:
+async def disclose(participation: Participation, effective: EffectiveSettings) -> None:
     """An invite says nothing about its run, so the second line may have to wait for a peer."""
     membership = participation.membership
     choice = Choice.of(effective, membership.run_id, membership.spec)

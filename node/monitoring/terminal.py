@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from murmura.node.host.config import Effective
+from murmura.node.host.config import EffectiveSettings
 from murmura.node.host.hints import complete_command, complete_hints
 from murmura.node.monitoring.status import build_status
 from murmura.node.participation.participation import Participation
@@ -37,7 +37,7 @@ _STAYS: Final = (
 )
 
 
-def replaces_log(effective: Effective) -> bool:
+def replaces_log(effective: EffectiveSettings) -> bool:
     """Return whether the log would share a terminal with this display, although no log setting asks for that."""
     asked = any(
         setting.key in ("log_level", "log_format") and setting.origin != "default"

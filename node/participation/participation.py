@@ -10,7 +10,7 @@ from murmura.node.joining.joining import Joining
 from murmura.node.joining.names import Names
 from murmura.node.machine.machine import Machine
 from murmura.node.participation.curves import Curves
-from murmura.node.run.begun import Begun
+from murmura.node.run.begun import StartMarker
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.file_places import with_model_folder
 from murmura.node.run.join_command import JoinCommand, join_command
@@ -48,7 +48,7 @@ class Participation:
     """The operator allows resuming without a quorum, for this start only."""
     skip_reason: str = ""
     """Why this node is only a helper in a later run of its team."""
-    begun: Begun | None = None
+    begun: StartMarker | None = None
     """None until the run is known."""
     evidence: EvidenceService | None = None
     """In a verified run, once it is running. It starts before training, which a pause may delay."""

@@ -10,7 +10,7 @@ from pkgutil import resolve_name
 from typing import Any, cast
 
 from murmura.node.errors import NodeError, file_error
-from murmura.node.host.config import Effective
+from murmura.node.host.config import EffectiveSettings
 from murmura.node.host.container import cores_available
 from murmura.node.modes import info_of
 from murmura.node.results.shared_model import SharedModel
@@ -23,7 +23,7 @@ from murmura.swarm.hosting.errors import DeviceError
 
 
 def open_result(
-    settings: Effective, say: Callable[[str], None], also: Sequence[Path] = ()
+    settings: EffectiveSettings, say: Callable[[str], None], also: Sequence[Path] = ()
 ) -> Result:
     """Return the result of the node's last run, without reading any weights. Raises NodeError.
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from murmura.node.control.client import open_control
 from murmura.node.errors import ControlError, NodeError, NotRunningError
 from murmura.node.export.options import check_options
-from murmura.node.host.config import Effective
+from murmura.node.host.config import EffectiveSettings
 from murmura.node.run.snapshot import snapshot_path
 from murmura.node.stored.catalogue import with_stored_runs
 from murmura.node.stored.export import export_last_run
@@ -32,7 +32,7 @@ _SILENCE_S: Final = 60.0
 class SharedModel:
     """Implements `Result`, and also raises NodeError. The fields are those of `open_result`."""
 
-    settings: Effective
+    settings: EffectiveSettings
     say: Callable[[str], None]
     also: Sequence[Path]
 

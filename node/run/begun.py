@@ -23,7 +23,7 @@ from murmura.swarm.presence import ANNOUNCED_S, LOOK_UP_EVERY_S
 _OBSERVE_S: Final = 0.5
 
 
-class Begun:
+class StartMarker:
     """What one node knows about the start of its run. Two empty files keep it."""
 
     def __init__(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from murmura.node.host.config import Effective, Setting
+from murmura.node.host.config import EffectiveSettings, Setting
 from murmura.node.run.last_run import NAMED
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
@@ -24,7 +24,7 @@ class Choice:
     """`run` or `join`, whichever selects it."""
 
     @classmethod
-    def of(cls, effective: Effective, run_id: RunID, spec: RunSpec | None) -> Choice:
+    def of(cls, effective: EffectiveSettings, run_id: RunID, spec: RunSpec | None) -> Choice:
         run = effective.setting("run")
         join = effective.setting("join")
         is_by_file = not join.value or (run.value and run.is_typed)

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from murmura.node.errors import NodeError
-from murmura.node.host.config import KEYS, Effective, NodeConfig, flag_name
+from murmura.node.host.config import KEYS, EffectiveSettings, NodeConfig, flag_name
 from murmura.node.host.files import write_atomically
 from murmura.protocols.ids import RunID
 from murmura.protocols.schema import SchemaError, decode
@@ -52,7 +52,7 @@ _OF_ONE_START: Final = (
 _KEPT: Final = frozenset(KEYS).difference(_STORED_ELSEWHERE, _OF_ONE_START)
 
 
-def keep_flags(effective: Effective, run: RunID) -> None:
+def keep_flags(effective: EffectiveSettings, run: RunID) -> None:
     """Store this start's flags. A full disk must not keep the node from starting."""
     flags = {
         setting.key: setting.value
@@ -67,7 +67,7 @@ def keep_flags(effective: Effective, run: RunID) -> None:
         log.warning("not saved for the next start: %s", error)
 
 
-def with_last_flags(effective: Effective, run: RunID) -> Effective:
+def with_last_flags(effective: EffectiveSettings, run: RunID) -> EffectiveSettings:
     """Apply the stored flags to the settings that no flag, variable or file sets now."""
     try:
         plain = json.loads((effective.paths.run_dir(run) / _FILE).read_bytes())
@@ -81,12 +81,12 @@ def with_last_flags(effective: Effective, run: RunID) -> Effective:
     return effective.with_values(_ORIGIN, **values)
 
 
-def restored_flags(effective: Effective) -> str:
+def restored_flags(effective: EffectiveSettings) -> str:
     """Return the flags that were applied again, as they would be typed."""
     return shlex.join(_words(effective))
 
 
-def _words(effective: Effective) -> Iterator[str]:
+def _words(effective: EffectiveSettings) -> Iterator[str]:
     for setting in effective.settings:
         if setting.origin != _ORIGIN:
             continue

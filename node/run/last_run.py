@@ -17,7 +17,7 @@ from typing import Annotated, Final
 import msgpack
 
 from murmura.node.errors import ConfigError, NodeError
-from murmura.node.host.config import Effective, Multiaddr, NodeConfig
+from murmura.node.host.config import EffectiveSettings, Multiaddr, NodeConfig
 from murmura.node.host.files import write_atomically
 from murmura.node.host.paths import Paths
 from murmura.node.run.file import data_place, written_pattern
@@ -73,7 +73,7 @@ def keep_last_run(config: NodeConfig, paths: Paths, run: RunID) -> None:
         log.warning("not saved for the next start: %s", error)
 
 
-def with_last_run(effective: Effective) -> Effective:
+def with_last_run(effective: EffectiveSettings) -> EffectiveSettings:
     """Return the settings, with the last run if they name none or a run file that is now gone."""
     config = effective.config
     paths = effective.paths
@@ -91,7 +91,7 @@ def with_last_run(effective: Effective) -> Effective:
     return effective if gone else with_last_flags(effective, RunID(last.run))
 
 
-def with_stored_run(effective: Effective, run: RunID) -> Effective:
+def with_stored_run(effective: EffectiveSettings, run: RunID) -> EffectiveSettings:
     """Return the settings that resume any stored run. Raises ConfigError."""
     last = _selection(effective.paths, run) or _inferred(effective.paths, run)
     if last is None:
@@ -133,7 +133,7 @@ def was_started_from(paths: Paths, file: Path) -> bool:
     return last is not None and last.file == _absolute(str(file))
 
 
-def _with_selection(effective: Effective, last: LastRun, origin: str) -> Effective:
+def _with_selection(effective: EffectiveSettings, last: LastRun, origin: str) -> EffectiveSettings:
     config = effective.config
     kept = effective.paths.kept_run(RunID(last.run))
     stored = {key: getattr(last, key) for key in ("join", "bootstrap", "data", "data_folders")}

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from murmura.node.errors import ConfigError, NodeError, NotRunningError, file_error
-from murmura.node.host.config import Effective
+from murmura.node.host.config import EffectiveSettings
 from murmura.node.host.paths import Paths
 from murmura.node.results.exported import open_export
 from murmura.node.results.opening import open_result
@@ -31,7 +31,7 @@ from murmura.swarm.tokenizers.loading import load_tokenizer
 
 def open_source(
     path: Path | None,
-    settings: Effective,
+    settings: EffectiveSettings,
     say: Callable[[str], None],
     *,
     trust_template: bool,

@@ -15,7 +15,7 @@ from murmura.node.errors import NodeError
 from murmura.node.export.checkpoints import write_model
 from murmura.node.history.contributions import read_ledger
 from murmura.node.history.model_card import write_credits
-from murmura.node.host.config import Effective, NodeConfig
+from murmura.node.host.config import EffectiveSettings, NodeConfig
 from murmura.node.host.paths import Paths
 from murmura.node.run.forecast import room_for_activations
 from murmura.node.run.last_run import addressed_run
@@ -33,7 +33,7 @@ from murmura.swarm.state.start import PARAMETERS_SUFFIX
 
 def export_personal(
     path: Path,
-    settings: Effective,
+    settings: EffectiveSettings,
     export_shared: Callable[[Path], dict[str, Any]],
     options: ExportOptions,
     say: Callable[[str], None],

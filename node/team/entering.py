@@ -9,7 +9,7 @@ from typing import Final
 
 from murmura.node.amendments.store import inherit_access
 from murmura.node.errors import ConfigError
-from murmura.node.host.config import Effective, NodeConfig, flag_name
+from murmura.node.host.config import EffectiveSettings, NodeConfig, flag_name
 from murmura.node.host.files import write_atomically
 from murmura.node.host.paths import KEPT_RUN, make_private_dir
 from murmura.node.run.choice import TEAM
@@ -36,7 +36,7 @@ log = logging.getLogger(__name__)
 _KEYS: Final = tuple(asdict(RunSettings()))
 
 
-def with_team_run(effective: Effective, *, is_restart: bool) -> Effective:
+def with_team_run(effective: EffectiveSettings, *, is_restart: bool) -> EffectiveSettings:
     """Return the settings for the run to which this node has moved, if any. Raises NodeError."""
     teams = Teams(effective.paths)
     selected = _selected(effective) if teams.folder.exists() else None
@@ -69,12 +69,12 @@ def with_team_run(effective: Effective, *, is_restart: bool) -> Effective:
     return effective.with_values(TEAM, private=False, **values)
 
 
-def is_team_run(effective: Effective) -> bool:
+def is_team_run(effective: EffectiveSettings) -> bool:
     """Tell whether `with_team_run` has chosen the run."""
     return effective.setting("join").origin == TEAM
 
 
-def prepare_folder(effective: Effective) -> Team:
+def prepare_folder(effective: EffectiveSettings) -> Team:
     """Store what the announcement and the operator say about the chosen run. Raises NodeError."""
     teams = Teams(effective.paths)
     run = _selected(effective)
@@ -129,7 +129,7 @@ def skip_reason(run: RunSpec, config: NodeConfig, team: Team) -> str:
     return ""
 
 
-def _selected(effective: Effective) -> RunID | None:
+def _selected(effective: EffectiveSettings) -> RunID | None:
     config = effective.config
     invite = read_invite(config)
     if not config.run:

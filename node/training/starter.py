@@ -12,7 +12,7 @@ from murmura.node.files.duties import Duties
 from murmura.node.host.files import leave_deleted_folder
 from murmura.node.modes import info_of
 from murmura.node.participation.participation import Participation
-from murmura.node.run.begun import Begun
+from murmura.node.run.begun import StartMarker
 from murmura.node.services import Service
 from murmura.node.training.building import evidence_of
 from murmura.node.training.context import context_of
@@ -87,7 +87,7 @@ def watch_beginning(participation: Participation, nursery: trio.Nursery) -> None
     """A script may always start: it brings its own model, and may keep no state directory."""
     machine = participation.machine
     may_restart = machine.config.new_swarm or machine.pausing.embedded
-    participation.begun = Begun(
+    participation.begun = StartMarker(
         participation.run,
         participation.membership.folder,
         machine.directory,

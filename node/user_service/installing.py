@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from murmura.node.errors import ConfigError
-from murmura.node.host.config import Effective
+from murmura.node.host.config import EffectiveSettings
 from murmura.node.host.files import exclusive, write_atomically
 from murmura.node.host.paths import APPLICATION, config_home
 from murmura.node.user_service.definitions import MARK
@@ -30,7 +30,7 @@ def settings_file() -> Path:
     return config_home(os.environ) / APPLICATION / "service.toml"
 
 
-def install(manager: Systemd | Launchd, effective: Effective) -> None:
+def install(manager: Systemd | Launchd, effective: EffectiveSettings) -> None:
     """Replace any earlier service, and start it. Raises NodeError."""
     manager.check()
     command = (sys.executable, "-P", "-m", "murmura", "run", "--config", str(settings_file()))
@@ -70,7 +70,7 @@ def _is_installed(manager: Systemd | Launchd) -> bool:
     return True
 
 
-def _settings_toml(effective: Effective) -> bytes:
+def _settings_toml(effective: EffectiveSettings) -> bytes:
     values = {
         setting.key: _anchored(setting.key, setting.value)
         for setting in effective.settings

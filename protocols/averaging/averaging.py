@@ -31,7 +31,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from typing import Final, assert_never
 
-from murmura.protocols.averaging.caution import Caution
+from murmura.protocols.averaging.caution import DepartureHistory
 from murmura.protocols.averaging.contacts import Contacts, rank
 from murmura.protocols.averaging.events import (
     AveragingEvent,
@@ -165,7 +165,7 @@ class Averaging:
         """By key: the versions that other peers have reported."""
         self._look_at_s = 0.0
         self.accounts: dict[str, Account] = {}
-        self.caution: defaultdict[str, Caution] = defaultdict(Caution)
+        self.caution: defaultdict[str, DepartureHistory] = defaultdict(DepartureHistory)
 
     @property
     def wake_at_s(self) -> float:

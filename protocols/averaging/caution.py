@@ -20,7 +20,7 @@ from murmura.protocols.ids import PeerID
 ROUNDS: Final = 16
 
 
-class Caution:
+class DepartureHistory:
     """One peer's memory of departures and suspect means under one key."""
 
     def __init__(self) -> None:

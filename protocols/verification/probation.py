@@ -19,18 +19,18 @@ PACKED_BYTES: Final = KNOWN_MAX * _ENTRY_BYTES
 
 
 @dataclass(frozen=True, slots=True)
-class Worked:
+class WorkCounts:
     """The number of averages each peer took part in, by short name, most recent peer last."""
 
     averages: Mapping[bytes, int] = field(default_factory=dict)
 
-    def after(self, members: Collection[bytes], *, probation: int) -> Worked:
+    def after(self, members: Collection[bytes], *, probation: int) -> WorkCounts:
         """Return the counts after an average of these members, capped at what `is_used` needs."""
         others = {name: count for name, count in self.averages.items() if name not in members}
         newest = {
             name: min(self.averages.get(name, 0) + 1, 2 * probation) for name in sorted(members)
         }
-        return Worked(dict([*others.items(), *newest.items()][-KNOWN_MAX:]))
+        return WorkCounts(dict([*others.items(), *newest.items()][-KNOWN_MAX:]))
 
     def is_used(self, member: bytes) -> bool:
         """Return whether a peer's work is used: its count is at least half the highest count."""
@@ -57,7 +57,7 @@ class Worked:
         return b"".join(entries).ljust(PACKED_BYTES, b"\0")
 
     @classmethod
-    def from_bytes(cls, packed: bytes) -> Worked:
+    def from_bytes(cls, packed: bytes) -> WorkCounts:
         """Parse the output of `to_bytes`. Arbitrary bytes also parse without error."""
         starts = range(0, len(packed) - NAME_BYTES, _ENTRY_BYTES)
         entries = [packed[start : start + _ENTRY_BYTES] for start in starts]

@@ -58,7 +58,7 @@ BUGS = {
         during("stop", "evening"),
         {
             "node.run.checkpoints.Checkpoints.scan": nothing,
-            "node.run.begun.Begun.without_us": lambda self: False,
+            "node.run.begun.StartMarker.without_us": lambda self: False,
         },
     ),
     "unfinished": (Plan("gossip", "job"), {"node.completion.job.Job.run": forever}),

@@ -21,7 +21,7 @@ from murmura.node.assembly.daemon import restart_arguments, run_once
 from murmura.node.cli import entry
 from murmura.node.cli.commands.run import Launcher
 from murmura.node.host.clock import unix_s
-from murmura.node.host.config import Effective
+from murmura.node.host.config import EffectiveSettings
 from murmura.node.host.identity import Identity
 from murmura.node.monitoring.status import build_status
 from murmura.node.participation.participation import Participation
@@ -200,7 +200,7 @@ class Node:
     def _execute(self, words: Sequence[str], environ: dict[str, str]) -> None:
         next_environ: dict[str, str] = {}
 
-        def launch(effective: Effective, **options: Any) -> None:
+        def launch(effective: EffectiveSettings, **options: Any) -> None:
             if run := run_once(effective, self._run_loop, **options):
                 next_environ[RESTARTED] = str(run)
 

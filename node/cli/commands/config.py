@@ -11,7 +11,7 @@ import click
 from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.cli.options import json_option, node_options, print_json, text_options
 from murmura.node.create.draft import toml
-from murmura.node.host.config import Effective, Setting
+from murmura.node.host.config import EffectiveSettings, Setting
 from murmura.protocols.shown import shown
 
 
@@ -175,7 +175,7 @@ def _shown(item: Setting) -> Any:
     return list(item.value) if isinstance(item.value, tuple) else item.value
 
 
-def _paths(loaded: Effective) -> dict[str, str]:
+def _paths(loaded: EffectiveSettings) -> dict[str, str]:
     paths = loaded.paths
     return {
         "state_dir": str(paths.state_dir),

@@ -27,7 +27,7 @@ from murmura.node.cli.options import (
 )
 from murmura.node.create.hub import data_on_disk, model_on_disk
 from murmura.node.errors import ConfigError, NodeError
-from murmura.node.host.config import Effective
+from murmura.node.host.config import EffectiveSettings
 from murmura.node.host.paths import Paths
 from murmura.node.results.opening import export_result, open_result
 from murmura.node.run.snapshot import snapshot_path
@@ -217,7 +217,7 @@ def _files(data: str | None, options: dict[str, Any]) -> LocalFiles | None:
 
 @contextmanager
 def _export(
-    model: str | None, settings: Effective, *, step: int | None, best: bool
+    model: str | None, settings: EffectiveSettings, *, step: int | None, best: bool
 ) -> Iterator[Path]:
     """Yield MODEL as an export, which is temporary for a checkpoint or a run. Raises NodeError."""
     named = None if model is None else Path(model_on_disk(model)).expanduser()

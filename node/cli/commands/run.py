@@ -14,7 +14,7 @@ import click
 
 from murmura.node import exit_codes
 from murmura.node.cli.grouped import GroupedCommand, GroupedOption
-from murmura.node.host.config import KEYS, Effective, NodeConfig, flag_name, kind_of, load
+from murmura.node.host.config import KEYS, EffectiveSettings, NodeConfig, flag_name, kind_of, load
 from murmura.node.host.logs import flush_all
 from murmura.protocols.run import RunSpec
 
@@ -168,7 +168,7 @@ class Launcher:
     """Takes the arguments of `run_daemon`."""
 
 
-def _launch(effective: Effective, **options: Any) -> None:
+def _launch(effective: EffectiveSettings, **options: Any) -> None:
     from murmura.node.assembly.daemon import run_daemon
     from murmura.node.host.gpu_memory import gpu_memory_bytes
 
@@ -218,7 +218,9 @@ def _own_copy(config: NodeConfig, text: str) -> str:
         raise ConfigError(str(error)) from error
 
 
-def _on_text(effective: Effective, text: str, *, start_over: bool = False) -> Effective:
+def _on_text(
+    effective: EffectiveSettings, text: str, *, start_over: bool = False
+) -> EffectiveSettings:
     """Return the settings of a node that trains on this text. Raises NodeError."""
     from murmura.node.cli.changed_run import run_file_for_text
     from murmura.node.create.kept import kept_path, kept_run_file
@@ -252,7 +254,9 @@ def _on_text(effective: Effective, text: str, *, start_over: bool = False) -> Ef
     return effective
 
 
-def _unless_edited(effective: Effective, run: RunSpec, *, start_over: bool) -> Effective:
+def _unless_edited(
+    effective: EffectiveSettings, run: RunSpec, *, start_over: bool
+) -> EffectiveSettings:
     """Compare a run file with the run that has trained here. Raises NodeError."""
     from murmura.node.cli.changed_run import run_file_to_use
     from murmura.node.run.file import data_place, written_pattern
@@ -269,14 +273,14 @@ def _unless_edited(effective: Effective, run: RunSpec, *, start_over: bool) -> E
     return effective.with_values(origin, run=str(file))
 
 
-def _with(effective: Effective, **settings: Any) -> Effective:
+def _with(effective: EffectiveSettings, **settings: Any) -> EffectiveSettings:
     """Apply settings that follow from the command line."""
     return effective.with_values("flag TEXT", **settings)
 
 
 def _checked(
-    effective: Effective, *, is_file: bool, start_over: bool
-) -> tuple[Effective, RunSpec | None]:
+    effective: EffectiveSettings, *, is_file: bool, start_over: bool
+) -> tuple[EffectiveSettings, RunSpec | None]:
     """Read the run file, if there is one, and check the settings against it. Raises NodeError."""
     if not effective.config.run:
         return effective, None

@@ -12,7 +12,7 @@ import click
 from murmura.node.cli.commands.run import setting_options
 from murmura.node.cli.grouped import GroupedCommand, GroupedOption
 from murmura.node.errors import ConfigError, UnavailableError
-from murmura.node.host.config import Effective, load
+from murmura.node.host.config import EffectiveSettings, load
 from murmura.node.host.hints import complete_hints
 from murmura.node.user_service import installing
 from murmura.node.user_service.managers import service_manager
@@ -113,7 +113,7 @@ def _read_invite() -> str:
     return invite
 
 
-def _checked_run(effective: Effective) -> str:
+def _checked_run(effective: EffectiveSettings) -> str:
     """Return the run's title. A service cannot ask, so this asks for it. Raises NodeError."""
     from murmura.node.cli.consent import check_starting_options, choice_of, confirm_data
     from murmura.node.cli.named_run import with_named_run

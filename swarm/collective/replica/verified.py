@@ -17,7 +17,7 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.verification.audit import KEPT_MAX
-from murmura.protocols.verification.probation import Worked
+from murmura.protocols.verification.probation import WorkCounts
 from murmura.protocols.verification.statements import digest
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.inner import Base, InnerLoop
@@ -79,7 +79,7 @@ class VerifiedLoop(InnerLoop):
         self._bases: dict[bytes, Base] = {}
         """The most recent outer states, by lineage hash."""
         self._replayed: LocalSteps | None = None
-        self.worked = Worked()
+        self.worked = WorkCounts()
 
     def train(self, step: int, base: Base, correction: Correction = NO_CORRECTION) -> TrainedBatch:
         if self.own.steps >= self.steps_max:
@@ -100,7 +100,7 @@ class VerifiedLoop(InnerLoop):
         return {WORKED: self.worked.to_bytes()}
 
     def recall(self, records: Mapping[str, Any]) -> None:
-        self.worked = Worked.from_bytes(records.get(WORKED, b""))
+        self.worked = WorkCounts.from_bytes(records.get(WORKED, b""))
 
     def is_judge(self, peer: PeerID) -> bool:
         return self.worked.is_judge(member_name(peer))

@@ -7,7 +7,7 @@ import pytest
 import trio
 import trio.testing
 
-from murmura.node.run.begun import Begun
+from murmura.node.run.begun import StartMarker
 from murmura.protocols.ids import RunID
 from murmura.swarm.mode import Progress
 from tests.fakes.directory import MemoryDht
@@ -37,7 +37,7 @@ def meet(tmp_path):
             for name, progress in nodes.items():
                 (tmp_path / name).mkdir(exist_ok=True)
                 directory = dht.directory(SeededSigner(next(seeds)))
-                found[name] = Begun(run, tmp_path / name, directory, **options)
+                found[name] = StartMarker(run, tmp_path / name, directory, **options)
                 nursery.start_soon(found[name].run, lambda progress=progress: progress)
             await trio.sleep(30)
             nursery.cancel_scope.cancel()

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from murmura.node.errors import ConfigError
-from murmura.node.host.config import Effective, load
+from murmura.node.host.config import EffectiveSettings, load
 from murmura.node.host.identity import Identity
 from murmura.node.run.file import options_of, read_run_file
 from murmura.node.run.last_flags import keep_flags, restored_flags
@@ -22,12 +22,12 @@ from tests.node.nodes import RUN_TOML
 FAR = f"/ip4/203.0.113.7/tcp/4001/p2p/{SeededSigner(1).peer_id}"
 
 
-def settings(folder: Path, **flags: Any) -> Effective:
+def settings(folder: Path, **flags: Any) -> EffectiveSettings:
     flags = {"state_dir": str(folder / "state"), **flags}
     return with_last_run(load(flags, environ={"HOME": str(folder)}))
 
 
-def start(folder: Path, **flags: Any) -> tuple[Effective, Membership]:
+def start(folder: Path, **flags: Any) -> tuple[EffectiveSettings, Membership]:
     """Do what `murmura run` does before its event loop runs."""
     effective = settings(folder, **flags)
     effective.paths.prepare()

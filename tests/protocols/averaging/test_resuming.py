@@ -86,7 +86,7 @@ def test_messages_of_other_runs_have_no_keys_that_earlier_releases_refuse():
 
 
 def test_caution_ends():
-    memory = caution.Caution()
+    memory = caution.DepartureHistory()
     memory.finished([A])
     memory.suspect_mean()
     for _ in range(caution.ROUNDS):

@@ -5,14 +5,14 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from murmura.protocols.verification.probation import KNOWN_MAX, PACKED_BYTES, Worked
+from murmura.protocols.verification.probation import KNOWN_MAX, PACKED_BYTES, WorkCounts
 
 PROBATION = 4
 A, B, C = (bytes([letter]) * 8 for letter in b"abc")
 
 
-def worked(*averages: tuple[bytes, ...]) -> Worked:
-    found = Worked()
+def worked(*averages: tuple[bytes, ...]) -> WorkCounts:
+    found = WorkCounts()
     for members in averages:
         found = found.after(members, probation=PROBATION)
     return found
@@ -44,7 +44,7 @@ def test_newcomers_among_themselves_all_count() -> None:
 
 
 def test_without_probation_everybody_counts() -> None:
-    found = Worked().after((A,), probation=0).after((A,), probation=0)
+    found = WorkCounts().after((A,), probation=0).after((A,), probation=0)
     assert found.is_used(B)
 
 
@@ -54,12 +54,12 @@ def test_what_is_packed_comes_back_in_the_same_order(averages: list[set[bytes]])
     assert len(found.averages) <= KNOWN_MAX
     packed = found.to_bytes()
     assert len(packed) == PACKED_BYTES
-    assert list(Worked.from_bytes(packed).averages.items()) == list(found.averages.items())
+    assert list(WorkCounts.from_bytes(packed).averages.items()) == list(found.averages.items())
 
 
 @given(st.binary(max_size=PACKED_BYTES + 9))
 def test_any_bytes_mean_something(packed: bytes) -> None:
-    found = Worked.from_bytes(packed)
+    found = WorkCounts.from_bytes(packed)
     assert len(found.averages) <= KNOWN_MAX + 1
     found.after((A,), probation=PROBATION).weights([A, B], [1.0, 1.0])
 

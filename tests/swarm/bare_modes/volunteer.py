@@ -22,7 +22,7 @@ from benchmarks.week.disk import Disks
 from murmura.node.amendments.store import Store
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.identity import verify_signature
-from murmura.node.run.begun import Begun
+from murmura.node.run.begun import StartMarker
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.membership import Membership
 from murmura.node.training.phase_start import begins_phase
@@ -115,7 +115,7 @@ class Volunteer:
         self._scope = trio.CancelScope()
         self._ended = trio.Event()
         self._compute = SimulatedThread()
-        self._begun = Begun(self.run, self.store.folder, self._directory)
+        self._begun = StartMarker(self.run, self.store.folder, self._directory)
         self._machine = self._new_machine()
         self._membership = Membership(
             self.run.run_id,
