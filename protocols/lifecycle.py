@@ -7,11 +7,16 @@
                    paused: replaces joining, syncing and isolated while the owner uses the machine
 
 Rules:
-- `TABLE` defines all transitions. An event that it does not list for the state updates only the reason,
+- `TABLE` defines all transitions. An event that it does not list for the state causes none,
   because late and repeated reports are normal.
 - Events carry the time. This core knows nothing about peer discovery or the services.
 - Facts persist across states: a node that was in sync before it was isolated returns straight to serving
   once it has peers, unless its services have reported falling behind.
+
+Invariant: a shutdown is irreversible, and `Drain` and `Leave` are each emitted at most once. They
+accompany only the transitions into draining and left. In `TABLE`, draining leads only to left,
+which leads nowhere, and neither state can become isolated. Signals, commands and services can
+therefore report in any order without coordination.
 """
 
 from __future__ import annotations
@@ -82,6 +87,8 @@ class PeersCounted:
 
     now_s: float
     count: int
+    others_left: bool = False
+    """All other members have left for good."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,6 +242,7 @@ class Lifecycle:
         self._since_s = now_s
         self._isolated_after_s = isolated_after_s
         self._lonely_since_s = now_s
+        self._redialled_s = now_s
         self._first = first
         self._peers = 0
         self._joined: Joined | None = None
@@ -317,5 +325,11 @@ class Lifecycle:
         lonely_s = event.now_s - self._lonely_since_s
         if self._first or self._state not in MAY_BE_ISOLATED or lonely_s < self._isolated_after_s:
             return []
+        if event.others_left and self._state is not LifecycleState.JOINING:
+            # A member that returns after all may be unable to dial this node.
+            if event.now_s < self._redialled_s + self._isolated_after_s:
+                return []
+            self._redialled_s = event.now_s
+            return [Redial()]
         reason = f"no peer for {lonely_s:.0f} s"
         return self._enter(LifecycleState.ISOLATED, event.now_s, reason, Redial())

@@ -8,6 +8,12 @@ Rules:
   - A machine is busy once other programs have used more cores than allowed for a minute, and free after
     two minutes below that, so a burst neither starts nor ends a pause.
   - Hours are in local time and may span midnight. If any are set, the node trains only during them.
+
+Invariant: the node may train only while no reason to pause applies. `observe` derives its answer
+from all reasons each time, and stores no paused flag that the end of one reason could clear. A
+pause restarts the process, so each reason must survive that, or the node would resume at once. The
+request and the busy state are stored (`Kept`), the first reading of the battery or of a rival
+counts without delay, and the hours and the allowance are inputs.
 """
 
 from __future__ import annotations
@@ -131,6 +137,11 @@ class Pausing:
         """End a manual pause."""
         self._asked = False
         self._until_unix_s = None
+
+    def minutes_until_allowed(self, minute: int) -> int:
+        """Return how long after this minute of the day the hours allow training."""
+        waits = (0 if h.contains(minute) else (h.begin - minute) % MINUTES for h in self._hours)
+        return min(waits, default=0)
 
     def observe(self, facts: Facts) -> str | None:
         """Record the current state. Return the reason for pausing, or None if the node may train."""

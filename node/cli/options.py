@@ -16,6 +16,7 @@ import click
 from murmura.node.cli.chosen_node import ChosenNode
 from murmura.node.host.hints import complete_hints
 from murmura.node.host.node_user import node_user
+from murmura.node.host.paths import Paths
 from murmura.protocols.ids import PeerID
 from murmura.protocols.shown import shown
 
@@ -169,10 +170,20 @@ def print_json(data: Any) -> None:
     click.echo(json.dumps(data, indent=2))
 
 
-def print_warnings(facts: dict[str, Any]) -> None:
+def print_warnings(facts: dict[str, Any], paths: Paths | None = None) -> None:
     """Remove the warnings from an export's facts, and print them on standard error."""
     for warning in facts.pop("warnings", ()):
-        print_note(warning)
+        print_note(warning if paths is None else for_named_run(warning, paths))
+
+
+def for_named_run(message: str, paths: Paths) -> str:
+    """Add the run that the command has named to the exports that a message suggests."""
+    if not paths.named_run:
+        return message
+    from murmura.node.stored.catalogue import handle_of
+
+    export = "`murmura export "
+    return message.replace(export, f"{export}{handle_of(paths, paths.named_run)} ")
 
 
 def print_note(line: str) -> None:

@@ -27,7 +27,7 @@ from murmura.node.doctor.reachability import (
 from murmura.node.doctor.transport import startable_p2pd
 from murmura.node.errors import ConfigError, NodeError, file_error
 from murmura.node.forecast.memory import check_fits, forecasts, memory_free_bytes
-from murmura.node.host.config import Effective, NodeConfig, flag_name
+from murmura.node.host.config import EffectiveSettings, NodeConfig, flag_name
 from murmura.node.host.container import cores_available, memory_limit_bytes
 from murmura.node.host.files import write_atomically
 from murmura.node.host.http_address import parse_address
@@ -40,6 +40,7 @@ from murmura.node.run.file import check_data, check_node_options, options_of
 from murmura.node.run.membership import Membership, resolve
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.run import RunSpec
+from murmura.protocols.shown import size_text
 from murmura.swarm.hosting.device_names import MPS, device_names
 from murmura.swarm.system.readings import available_memory_bytes
 
@@ -52,7 +53,7 @@ _PACKAGES: Final = ("torch", "trio", "hivemind", "cryptography", "msgpack")
 _WRITTEN_BYTES: Final = 1 << 20
 
 
-def examine(effective: Effective) -> Iterator[Finding]:
+def examine(effective: EffectiveSettings) -> Iterator[Finding]:
     """Yield one finding per check. Starts no node, but creates the directories like `murmura run`."""
     config = effective.config
     paths = effective.paths
@@ -94,7 +95,7 @@ def _try(name: str, say: Callable[[], str], check: Callable[[], object] = lambda
         return Finding(name, False, error.reason, error.hint)
 
 
-def _identity(effective: Effective) -> str:
+def _identity(effective: EffectiveSettings) -> str:
     path = effective.paths.identity
     if not path.exists():
         return "none yet; created on first start"
@@ -191,11 +192,11 @@ def _disk(config: NodeConfig, paths: Paths, spec: RunSpec | None) -> Finding:
     free = shutil.disk_usage(paths.state_dir).free
     largest = max((part.memory_bytes for part in forecasts(spec)), default=0) if spec else 0
     wanted = max(DISK_FREE_MIN_BYTES, (config.checkpoints_kept + 1) * largest)
-    hint = f"free disk space, lower `checkpoints_kept`, or use another disk with --state-dir; {wanted >> 20} MB are needed"
+    hint = f"free disk space, lower `checkpoints_kept`, or use another disk with --state-dir; {size_text(wanted)} are needed"
     taken = sum(map(checkpoint_bytes, paths.state_dir.glob("runs/*")))
-    said = f"{free >> 20} MB are free"
+    said = f"{size_text(free)} are free"
     if taken:
-        said += f"; checkpoints take {taken >> 20} MB, of which `murmura checkpoints delete RUN` frees some"
+        said += f"; checkpoints take {size_text(taken)}, of which `murmura checkpoints delete RUN` frees some"
     return Finding("disk space", free >= wanted, said, hint)
 
 

@@ -12,6 +12,13 @@ each key, a peer requests one round at a time, with a later version than the las
 4. A late peer is told the others' version, and joins the next round.
 
 The shell executes exchanges and fetches, and keeps a round's data until ForgetRound.
+
+Invariant: for each key and version, this peer's vector enters at most one round that has begun. A
+key has one request, and a request has one round at a time. Before Begin no vector has been sent, so
+the peer may still try another group. After Begin, an abort does not show that the others have
+failed too: they may commit a mean that includes our vector. The version is therefore recorded in
+`_begun` however the round ends, and requesting it again is an error. Only `rewind` lifts this, for
+a caller that has discarded that history.
 """
 
 from __future__ import annotations
@@ -24,7 +31,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from typing import Final, assert_never
 
-from murmura.protocols.averaging.caution import Caution
+from murmura.protocols.averaging.caution import DepartureHistory
 from murmura.protocols.averaging.contacts import Contacts, rank
 from murmura.protocols.averaging.events import (
     AveragingEvent,
@@ -158,7 +165,7 @@ class Averaging:
         """By key: the versions that other peers have reported."""
         self._look_at_s = 0.0
         self.accounts: dict[str, Account] = {}
-        self.caution: defaultdict[str, Caution] = defaultdict(Caution)
+        self.caution: defaultdict[str, DepartureHistory] = defaultdict(DepartureHistory)
 
     @property
     def wake_at_s(self) -> float:

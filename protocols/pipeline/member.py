@@ -12,6 +12,13 @@ Rules:
     non-member --a record admits it--> member --suspects the leader--> candidate --quorum promised--> leader
         ^                               |  ^---------a record is learned-------------'                  |
         '----evicted, missed a step-----'                                                               '--> member
+
+Invariant: within a term, members that follow the protocol never learn different records for one
+index. Record n fixes the voters on record n + 1, and any two of their quorums share a member
+(`View.is_quorum`). If a quorum has accepted a record, every later candidate hears of it in a
+promise, and must propose the record of the highest ballot (`candidacy.inherited`). A false
+suspicion thus costs only time. Votes need no disk, because a node that restarts has a new
+incarnation and is a different member. `restart` covers the loss of a quorum.
 """
 
 from __future__ import annotations
@@ -89,7 +96,7 @@ from murmura.protocols.pipeline.view import (
     unpack_ids,
 )
 
-NO_MAJORITY: Final = "no majority"
+NO_MAJORITY: Final = "a majority"
 _ANYBODY_SENDS: Final = (JoinWanted, WorkWanted, Evaluated, RecordsWanted, Records)
 """These do not show that a member is alive: a restarted node sends them too, although its former incarnation has ended."""
 
@@ -861,9 +868,11 @@ class Ledger:
             return []
         contact = self._sources.next_contact()
         if contact is None:
-            self.waiting_because = "knows no member of the run yet"
+            self.waiting_because = "contact with a member of the run"
             return []
-        self.waiting_because = "looking for the leader" if self.observer else "asking to join"
+        self.waiting_because = (
+            "contact with the leader" if self.observer else "admission to the run"
+        )
         step = self.record.step + 1 if self.record is not None else 0
         question = WorkWanted(step, 0, b"") if self.observer else self._join_wanted()
         return [Send(contact, question)]

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from murmura.node.control.server import Params
 from murmura.node.light.question import report
+from murmura.node.monitoring.presence import Presence
 from murmura.node.participation.participation import Participation
 from murmura.node.participation.public_status import detailed_status
 from murmura.protocols.ids import PeerID
@@ -25,14 +26,21 @@ async def member_rows(participation: Participation, params: Params) -> list[dict
     connected = set(await participation.machine.host.peers())
     asked = [*sorted(connected), *sorted(remembered - connected)][:_ASKED_MAX]
     statuses = await STATUS.ask_all(participation.caller, asked, DETAILED)
-    rows = [_row(me, detailed_status(participation))]
+    rows = {me: _row(me, detailed_status(participation))}
     for peer in sorted(asked):
         status = statuses.get(peer)
         if status is None and peer in remembered:
-            rows.append({"address": f"/p2p/{peer}", "status": None, "problem": "no response"})
+            rows[peer] = {"address": f"/p2p/{peer}", "status": None, "problem": "no response"}
         elif status is not None and status.run == participation.membership.run_id:
-            rows.append(_row(peer, status))
-    return rows
+            rows[peer] = _row(peer, status)
+    presence = participation.machine.services.find(Presence)
+    reports = presence.table.reports | {me: presence.own_report()} if presence else {}
+    problems = {peer: its.problem for peer, its in reports.items() if its.problem}
+    names = participation.names.known | {me: participation.machine.config.name}
+    return [
+        row | {"name": names.get(peer) or None, "reported_problem": problems.get(peer)}
+        for peer, row in rows.items()
+    ]
 
 
 def _row(peer: PeerID, status: PublicStatus) -> dict[str, Any]:

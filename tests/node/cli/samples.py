@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import copy
+from dataclasses import asdict
 from typing import Any
+
+from murmura.node.status_view.view import StatusView, view_of
+from murmura.swarm.mode import Progress
 
 PEER = "12D3KooWBXu3uGPMkjjxViK6autSnFH5QaKJgTwW8CaSxYSD6yYL"
 
@@ -134,3 +139,42 @@ STAGES: dict[str, Any] = {
     "recut": {"text": "use `murmura amend --recut`"},
 }
 """The keys with which a pipeline describes its stages."""
+
+
+def serving_status(**section: Any) -> dict[str, Any]:
+    """Return the status of a healthy node with these keys in its mode's section."""
+    status = copy.deepcopy(STATUS) | {"healthy": True, "unhealthy_reasons": []}
+    status["life"] |= {"state": "serving", "reason": "pipeline: has loaded the model"}
+    status["network"] |= {"peers": 1, "alone_since": None, "clock_skew_seconds": None}
+    status["services"]["pipeline"] |= {"up": True, "in_run": True} | copy.deepcopy(section)
+    return status
+
+
+def progress_view(progress: Progress, left_s: float | None = None) -> StatusView:
+    status = serving_status(**asdict(progress))
+    status["run"]["seconds_left"] = left_s
+    return view_of(status)
+
+
+def paused_status(**pausing: Any) -> dict[str, Any]:
+    status = serving_status()
+    status["life"] |= {"state": "paused", "reason": "an earlier reason"}
+    status["services"] = {"pausing": pausing}
+    return status
+
+
+NOTICES = ("far too large", "skipping this run", "the relay is down", "<b>no disk</b>", "overfits")
+
+
+def troubled_status() -> dict[str, Any]:
+    """Return a status in which each of `NOTICES` has another source."""
+    suspect, team, relay, member, mode = NOTICES
+    suspects = [{"peer_id": SLOW_PEER, "reason": suspect, "suspended_rounds": 3}]
+    status = serving_status(suspects=suspects, warnings=[mode])
+    status["network"]["names"] = {SLOW_PEER: "cellar"}
+    status["services"] |= {
+        "team": {"warning": team},
+        "relay": {"problem": relay},
+        "presence": {"reports": [{"peer_id": SLOW_PEER, "state": "serving", "problem": member}]},
+    }
+    return status
