@@ -22,7 +22,7 @@ _METHOD_MEMBERS: Final = 4
 """Unless members are stated. Another value would change the run that a command creates."""
 _PUSHES_MIN: Final = 8
 _BATCHES_MAX: Final = 1 << 20
-_GAIN_MIN: Final = 1.05
+_FOUR_BIT_GAIN_MIN: Final = 1.05
 """Four bits add noise to the gradient, so they must make a step at least this much faster."""
 
 
@@ -116,7 +116,7 @@ def with_activations(
     coarse = {"activations": Commented("int4", f"for {hardware.link}")}
     drafts = {8: draft, 4: draft.with_keys(choices.run_mode, coarse)}
     plans = {bits: plan_for(each.run(), hardware, nodes) for bits, each in drafts.items()}
-    bits = 4 if plans[8].seconds > _GAIN_MIN * plans[4].seconds else 8
+    bits = 4 if plans[8].seconds > _FOUR_BIT_GAIN_MIN * plans[4].seconds else 8
     machines = "these machines" if choices.tflops else compute.name
     say(
         f"Activations: {bits} bits. With {hardware.link}, {machines} would be busy"
