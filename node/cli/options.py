@@ -180,8 +180,10 @@ def for_named_run(message: str, paths: Paths) -> str:
         return message
     from murmura.node.stored.catalogue import handle_of
 
-    export = "`murmura export "
-    return message.replace(export, f"{export}{handle_of(paths, paths.named_run)} ")
+    run = handle_of(paths, paths.named_run)
+    for command, words in (("export", run), ("checkpoints export", f"--run={run}")):
+        message = message.replace(f"`murmura {command} ", f"`murmura {command} {words} ")
+    return message
 
 
 def print_note(line: str) -> None:

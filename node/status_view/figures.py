@@ -75,12 +75,9 @@ def figures_of(report: Status, members: Members, activity: Activity) -> Figures:
 
 
 def _validation_step(history: Section | None) -> int | None:
-    """Return the step since which the validation loss is known, if the curves were fetched too."""
-    if history is None:
-        return None
-    losses = history["held_out_loss"]
-    points = zip(history["step"], losses, strict=True)
-    return next((step for step, loss in points if loss == losses[-1]), None)
+    """Return the step of the latest validation, if the curves were fetched with the status."""
+    points = (history or {}).get("validation")
+    return int(points[-1][0]) if points else None
 
 
 def tiles_of(figures: Figures, activity: Activity) -> Iterator[Tile]:

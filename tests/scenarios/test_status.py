@@ -155,6 +155,7 @@ def test_an_export_of_a_named_run_advises_exports_of_that_run(monkeypatch):
             assert "`murmura export first --best PATH" in (await a.murmura(line)).stderr
         assert "`murmura export --best PATH" in (await a.murmura("export three")).stderr
         shutil.rmtree(next(a.state_dir.glob("runs/*/checkpoints/best")))
-        assert "`murmura export first PATH" in (await a.murmura("export first four --best")).stderr
+        refusal = await a.murmura("export first four --best")
+        assert "`murmura checkpoints export --run=first PATH" in refusal.stderr
 
     play(scenario)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -260,7 +261,7 @@ def export_command(
         )
     else:
         facts = export_runs(path, runs, options, step=step, best=best)
-    print_warnings(facts, node.paths())
+    print_warnings(facts, replace(node.paths(), named_run=runs[0].run_id) if run_id else None)
     if as_json:
         print_json({"schema_version": 1, **facts})
     else:

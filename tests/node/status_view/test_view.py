@@ -105,6 +105,11 @@ def test_a_finished_node_says_for_whom_it_stays(display):
     assert "waiting for cellar to get the final model" in display(status)
 
 
+def test_the_validation_loss_has_its_step_if_the_curves_are_known():
+    status = serving_status(held_out_loss=2.8) | {"history": {"validation": [[0, 5.5], [20, 2.8]]}}
+    assert "2.8 at 20" in [tile.text for tile in view_of(status).tiles]
+
+
 def test_the_view_needs_neither_the_daemon_nor_a_display():
     package = "murmura.node.status_view"
     program = f"import sys, {package}.view, {package}.remote; print(*sys.modules)"
