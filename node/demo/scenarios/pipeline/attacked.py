@@ -59,7 +59,11 @@ class AttackDemo(PipelineScenario[Figures]):
 
     def _start(self, watch: Watch[PipelineCluster]) -> None:
         self.screen.say(f"start: {NODES - 1} honest nodes, and a Byzantine one")
-        invite = start_nodes(watch, self.run_file, NODES - 1, role="hosts, trains")
+        # With free placement, the attacker's stage could get one honest replica, and so no majority.
+        invite = start_nodes(watch, self.run_file, 1, "--stage", "0", role="hosts, trains")
+        for index in range(1, NODES - 1):
+            stage = str(index % STAGES)
+            watch.start(f"n{index + 1}", "--join", invite, "--stage", stage, role="hosts, trains")
         wish = ("--stage", str(_STAGE))
         watch.start("a1", "--join", invite, *wish, role="Byzantine", command=_ATTACKER)
         watch.until(
