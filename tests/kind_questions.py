@@ -106,3 +106,6 @@ class _Names:
     def _is_settings(self, node: ast.AST) -> bool:
         is_named = isinstance(node, ast.Name | ast.Attribute)
         return self._is_table(node) or (is_named and ast.unparse(node) in self._settings)
+
+
+PACKAGES = ("protocols", "swarm", "moe", "node", "murmura")

@@ -27,7 +27,7 @@ from murmura.node.control.local import LocalNode
 from murmura.node.host.identity import Identity
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.collective.settings import CollectiveSpec
-from tests.node.script import test_attach
+from tests.node.script import attaching
 from tests.node.script.scripts import play
 from tests.swarm.data.corpus.runs import edited
 
@@ -92,9 +92,9 @@ async def scripted_rounds(world):
 
 def attached(folder):
     """Scripts run in real time, so only one that trains alone is reproducible."""
-    model = test_attach.make_model(1)
-    run = test_attach.run_of(model, replace(test_attach.TOGETHER, peers_to_start=1))
-    return list(map(digest, play(folder, run, test_attach.script(model, 1))))
+    model = attaching.make_model(1)
+    run = attaching.run_of(model, replace(attaching.TOGETHER, peers_to_start=1))
+    return list(map(digest, play(folder, run, attaching.script(model, 1))))
 
 
 def results(folder):

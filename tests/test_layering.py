@@ -17,10 +17,9 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from tests.kind_questions import questions_in, questions_in_product
+from tests.kind_questions import PACKAGES, questions_in, questions_in_product
 
 ROOT = Path(__file__).resolve().parent.parent
-PACKAGES = ("protocols", "swarm", "moe", "node", "murmura")
 
 MAY_IMPORT = {
     "protocols": {"protocols"},

@@ -20,7 +20,7 @@ from tests.contract.launcher import DEVICE_FAULT, DIVERGENCE, FULL_DISK, SLOW_ST
 from tests.contract.members import Member
 from tests.contract.runs import write_run
 from tests.node.processes import daemons
-from tests.node.test_final_model import EXPORT_KEYS
+from tests.node.short_runs import EXPORT_KEYS
 from tests.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.process, pytest.mark.guard]

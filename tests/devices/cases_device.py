@@ -19,7 +19,7 @@ from murmura.swarm.hosting.progress import Activity, watch_layers
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 from tests.devices.card import CARD, NAME, SETTING
-from tests.swarm.learner.test_learner import RUN
+from tests.swarm.learner.runs import RUN
 
 
 def test_the_simulation_has_the_rules_of_a_gpu(card):

@@ -13,7 +13,7 @@ from murmura.protocols.moe.messages import Backward, Stepped
 from tests.devices.card import NAME
 from tests.moe.huggingface.team import error_of, plain_run, play
 from tests.moe.nodes import GRID, PATIENT, SGD, WIDTH, expert_of, in_thread, nodes, until_known
-from tests.moe.test_server import FORWARD, UID, ask, refused, rows
+from tests.moe.requests import FORWARD, UID, ask, refused, rows
 
 
 async def host_on(node, device, uid=UID):

@@ -6,7 +6,7 @@ from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.staged_inference import decoder
 from tests.devices.card import NAME
 from tests.swarm.huggingface.families import write_family
-from tests.swarm.staged_inference.test_decoder import TOKENS, check
+from tests.swarm.staged_inference.decoding import TOKENS, check
 
 
 def test_the_byte_transformer_with_the_copy_on_the_host(card, monkeypatch):

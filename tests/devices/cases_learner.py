@@ -13,7 +13,7 @@ from murmura.swarm.hosting.speedups import Speedups
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 from tests.devices.card import NAME
-from tests.node.test_huggingface import write_run
+from tests.node.pretrained_runs import write_run
 from tests.swarm.huggingface.folders import make_folder
 
 

@@ -12,7 +12,7 @@ from murmura.node.run.file import check_node_options, options_of, read_run_file
 from murmura.swarm.hosting import device
 from murmura.swarm.hosting.errors import DeviceError
 from tests.devices.card import CARD, NAME
-from tests.devices.cases_nodes import train_on
+from tests.devices.nodes import train_on
 from tests.devices.runs import TABLES, write_run
 
 

@@ -13,7 +13,7 @@ from murmura.swarm.hosting.device import needs_float16
 from murmura.swarm.learner.perturbation import Perturbation
 from tests.devices.card import CARD, NAME
 from tests.devices.learners import byte_run, learner_of
-from tests.swarm.learner.test_learner import RUN
+from tests.swarm.learner.runs import RUN
 
 
 @pytest.fixture

@@ -13,8 +13,8 @@ from murmura.swarm.pipeline.stage.model import open_stage
 from tests.devices.card import NAME
 from tests.devices.learners import byte_run, learner_of
 from tests.devices.runs import TABLES, write_run
+from tests.node.collective_runs import play, train, until
 from tests.node.host.machines import machine_with
-from tests.node.test_collective import play, train, until
 
 
 @pytest.fixture(autouse=True)

@@ -10,7 +10,7 @@ from murmura.node.report import random_run
 from murmura.node.report.figures import table
 from murmura.node.report.measure import measure
 from tests.devices.card import SETTING
-from tests.node.report.test_report import TINY
+from tests.node.report.sizes import TINY
 
 
 @pytest.fixture

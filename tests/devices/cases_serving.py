@@ -15,8 +15,8 @@ from murmura.swarm.learner.task import open_task
 from tests.devices.card import NAME, SETTING
 from tests.swarm.data.corpus.runs import new
 from tests.swarm.huggingface.families import write_family
-from tests.swarm.huggingface.test_differential import write_data
-from tests.swarm.huggingface.test_loading import logits_of
+from tests.swarm.huggingface.gradients import write_data
+from tests.swarm.huggingface.logits import logits_of
 
 pytestmark = pytest.mark.slow
 

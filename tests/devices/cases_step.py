@@ -20,9 +20,9 @@ from murmura.swarm.learner.task import open_task
 from murmura.swarm.models import footprint
 from tests.devices.card import CARD, NAME
 from tests.devices.learners import learner_of
-from tests.node.test_huggingface import write_run
+from tests.node.pretrained_runs import write_run
 from tests.swarm.huggingface.folders import make_folder
-from tests.swarm.learner.test_learner import RUN
+from tests.swarm.learner.runs import RUN
 
 LAYERS = 2
 SHARED_PROMPT = [([3, 4, 5, 6, 7, 8, 9], 5), ([3, 4, 5, 11, 12], 4), ([3, 4, 5, 6, 14, 2], 5)]

@@ -12,7 +12,7 @@ from safetensors.torch import load_file
 
 from murmura.node.doctor.gpu import verify_gpus
 from tests.devices.runs import TABLES, start, until, write_run
-from tests.node.doctor.test_gpu import CUDA, driver
+from tests.node.doctor.drivers import CUDA, driver
 from tests.node.processes import REPOSITORY, daemons
 from tests.patience import PATIENCE_S
 

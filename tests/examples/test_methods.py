@@ -7,7 +7,7 @@ import pytest
 from benchmarks.byzantine.malicious import Attack, noise
 from benchmarks.methods.plugins import load_example
 from murmura.protocols.run.optimizer import SgdSpec
-from tests.attacks.test_defaults import EARLIER, assert_one_model, attacked
+from tests.attacks.defended import EARLIER, assert_one_model, attacked
 
 pytestmark = pytest.mark.trio
 for name in ("feddip", "fish", "flag", "savic"):

@@ -5,9 +5,9 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
+from tests.journeys.corpus import transformers_loss, write_corpus
 from tests.journeys.pages import commands
 from tests.journeys.steps import MODEL, finish, stop
-from tests.journeys.test_pretraining import transformers_loss, write_corpus
 from tests.swarm.data.shards.corpora import write_tokenizer
 
 pytestmark = pytest.mark.process

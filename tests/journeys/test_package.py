@@ -10,7 +10,7 @@ import pytest
 
 import murmura
 from tests.node.processes import REPOSITORY
-from tests.test_earlier_names import RELIED_ON
+from tests.stable_names import recorded
 
 pytestmark = [pytest.mark.process, pytest.mark.journey]
 
@@ -49,7 +49,8 @@ def test_there_is_one_version_number(machines):
 
 def test_old_imports_give_the_installed_modules(machines, installed):
     (machines[0].home / "node").mkdir()  # a state directory, which Python takes for a package
-    imports = (f"from {module} import {', '.join(n.split())}\n" for module, n in RELIED_ON.items())
+    names = [name.removeprefix("murmura.").partition(":") for name in recorded()]
+    imports = (f"from {module} import {name}\n" for module, _, name in names if "." not in name)
     check = "import murmura, swarm.mode\nassert join is murmura.join\nprint(swarm.mode.__file__)"
     assert machines[0].run_python("".join(imports) + check).startswith(str(installed.parent))
 

@@ -14,6 +14,7 @@ from murmura.moe.competition import Competition, Contest, Responses
 from murmura.moe.gate import expert_scores
 from murmura.moe.layer import RemoteMixtureOfExperts
 from tests import virtual_time
+from tests.moe.layers import UIDS, layer_of, rows, spread
 from tests.moe.nodes import (
     GRID,
     SGD,
@@ -24,7 +25,6 @@ from tests.moe.nodes import (
     nodes,
     until_known,
 )
-from tests.moe.test_layer import UIDS, layer_of, rows, spread
 
 PLACES = torch.tensor([uid.place for uid in UIDS])
 

@@ -15,10 +15,10 @@ from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.swarm.calls import Answer, Incoming
 from murmura.swarm.tensors.wire import from_wire, to_wire
 from tests import virtual_time
+from tests.moe.layers import UIDS, layer_of, rows, spread
 from tests.moe.nodes import (
     GRID,
     WIDTH,
-    Node,
     expert_of,
     in_thread,
     local_mixture,
@@ -28,23 +28,6 @@ from tests.moe.nodes import (
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
-UIDS = list(GRID.uids())
-
-
-def layer_of(node: Node, **options: object) -> RemoteMixtureOfExperts:
-    torch.manual_seed(3)
-    return RemoteMixtureOfExperts(node.peer.network, GRID, WIDTH, **{"k": 2, **options})  # type: ignore[arg-type]
-
-
-def rows(count: int = 12) -> Tensor:
-    return torch.randn(count, WIDTH, generator=torch.Generator().manual_seed(5))
-
-
-async def spread(made: list[Node] | tuple[Node, ...]) -> None:
-    """Put two experts on each of the second and the third node, and wait until the first knows all."""
-    for index, uid in enumerate(UIDS):
-        await made[1 + index // 2].serve(uid)
-    await until_known(made[0], len(UIDS))
 
 
 def gradients(layer: RemoteMixtureOfExperts, x: Tensor, weight: Tensor) -> tuple[Tensor, ...]:

@@ -9,7 +9,7 @@ from murmura.moe.losses import Losses
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.swarm.state.abandoned import abandoned_checkpoints, scan_abandoned
 from tests.moe.keepers import CONFIG, UIDS
-from tests.node.run.test_checkpoints import COMPUTE, RUN, part, unwritable
+from tests.node.run.checkpointing import COMPUTE, RUN, part, unwritable
 
 
 @pytest.mark.parametrize("failing", [0, 1])

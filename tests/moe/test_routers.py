@@ -19,8 +19,8 @@ from murmura.protocols.run import (
     run_from_canonical_bytes_untrusted,
     run_from_plain,
 )
-from tests.node import test_final_model as final
-from tests.node.test_collective import finished, play, until
+from tests.node import short_runs as final
+from tests.node.collective_runs import finished, play, until
 
 TABLE = final.TABLES["moe"]
 

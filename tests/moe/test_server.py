@@ -2,56 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 import pytest
 import torch
 import trio
 from torch import Tensor
 
 from murmura.protocols.moe.messages import (
-    EXPERT_SERVICE,
     Backward,
     Forward,
-    Message,
     Output,
     Probe,
     Stepped,
-    decode_message_untrusted,
-    encode_message,
 )
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.swarm.calls import Answer, CallError
-from murmura.swarm.tensors.wire import from_wire, to_wire
-from tests.moe.nodes import GRID, RUN, SGD, WIDTH, Node, expert_of, nodes
-from tests.patience import PATIENCE_S
+from tests.moe.nodes import GRID, RUN, SGD, WIDTH, expert_of, nodes
+from tests.moe.requests import FORWARD, UID, ask, refused, rows
 
 pytestmark = pytest.mark.trio
-UID = ExpertUID("ffn", (0, 1))
-FORWARD = Forward(str(UID), 1)
-
-
-def rows(count: int = 4, seed: int = 1) -> Tensor:
-    return torch.randn(count, WIDTH, generator=torch.Generator().manual_seed(seed))
-
-
-async def ask(
-    asker: Node, host: Node, message: Message, *tensors: Tensor
-) -> tuple[Message, Sequence[Tensor]]:
-    answer: Answer = await asker.caller.call(
-        host.me,
-        EXPERT_SERVICE,
-        encode_message(message),
-        [to_wire(t) for t in tensors],
-        deadline_s=PATIENCE_S,
-    )
-    return decode_message_untrusted(answer.message), [from_wire(wire) for wire in answer.tensors]
-
-
-async def refused(asker: Node, host: Node, message: Message, *tensors: Tensor) -> str:
-    with pytest.raises(CallError) as caught:
-        await ask(asker, host, message, *tensors)
-    return caught.value.code
 
 
 def test_forward_keeps_nothing_and_backward_steps_at_once() -> None:

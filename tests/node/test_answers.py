@@ -12,8 +12,8 @@ from murmura.node.cli.entry import run as cli
 from murmura.node.monitoring.status import one_line
 from murmura.node.run.last_run import keep_last_run
 from murmura.swarm.answers import general, sampled
+from tests.node.collective_runs import finished, play, train, until
 from tests.node.nodes import invite_of
-from tests.node.test_collective import finished, play, train, until
 from tests.swarm.data.corpus.runs import edited, write_rows
 from tests.swarm.huggingface.folders import LETTER, make_folder, transformers
 

@@ -5,9 +5,9 @@ import torch
 from safetensors.torch import load_file
 
 from murmura.node.participation.crediting import Crediting
-from tests.node.test_collective import finished, play, train, until
-from tests.node.test_final_model import export
-from tests.node.test_huggingface import write_run
+from tests.node.collective_runs import finished, play, train, until
+from tests.node.pretrained_runs import write_run
+from tests.node.short_runs import export
 from tests.swarm.huggingface.folders import make_folder
 
 pytestmark = pytest.mark.trio

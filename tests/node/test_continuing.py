@@ -1,128 +1,21 @@
 """Amendments without a rewind keep each member's state: whole nodes on the in-memory network."""
 
-import shutil
-
 import pytest
 import torch
 import trio
 
-from murmura.node.amendments.drafting import Drafter, NewLength, Request
-from murmura.node.amendments.store import Store
-from murmura.node.assembly.startup import _amended
-from murmura.node.errors import NodeError
-from murmura.node.host.identity import verify_signature
-from murmura.node.run.file import read_run_file
-from murmura.protocols.amendments.chain import Signed
 from murmura.protocols.amendments.standing import Standing
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.state.checkpoint import FOLDER, scan
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint
-from murmura.swarm.state.start import PARAMETERS_SUFFIX
-from tests.node import nodes, test_adaptive, test_final_model
-from tests.node.owners import security_table
-from tests.node.test_adaptive import finish, reached, steps  # noqa: F401 - a fixture
-from tests.node.test_collective import finished, play, until
-from tests.protocols.test_amendments import OWNER
+from tests.node import adaptive_runs
+from tests.node.adaptive_runs import steps as steps
+from tests.node.amended_runs import KINDS, STEPS, Run
+from tests.protocols.chains import OWNER
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
 
-STEPS = 24
-KINDS = {
-    "plain": "fragments = 2\n",
-    "lion": 'method = "lion"\n',
-    "one_byte": 'method = "one_byte"\n',
-    "verified": 'aggregate = "clip"\n',
-}
 EVERY_KIND = [pytest.param("recipe", marks=pytest.mark.guard), *KINDS]
-
-
-class Run:
-    """Each `train` is one life of some nodes. The owner's node is called `one`."""
-
-    def __init__(self, folder, monkeypatch):
-        self.folder, self.opened, self.left = folder, {}, {}
-        make_startup, open_model = nodes.make_startup, CollectiveMode._open_model
-
-        async def recorded(mode, *arguments):
-            replica = await open_model(mode, *arguments)
-            self.opened[mode._context.me] = state_of(replica)
-            return replica
-
-        monkeypatch.setattr(CollectiveMode, "_open_model", recorded)
-        monkeypatch.setattr(nodes, "make_startup", lambda *a, **k: _amended(make_startup(*a, **k)))
-
-    def create(self, kind, **options):
-        file = self.folder / "run.toml"
-        if kind == "recipe":
-            test_adaptive.write_run(self.folder, **options)
-        else:
-            mode = "collective" if kind in KINDS else kind
-            test_final_model.write_run(self.folder, mode, steps=STEPS)
-        tail = "\n" + KINDS.get(kind, "") + security_table(OWNER.peer_id)
-        file.write_text(file.read_text() + tail + "verify = true\n" * (kind == "verified"))
-        self.spec = read_run_file(file)
-
-    def train(self, *names, to=None):
-        """Train to a step or to the end. Return the statuses; `opened` and `left` have the states."""
-        statuses = []
-
-        async def script(world):
-            started = [await test_final_model.start(world, names[0])]
-            for name in names[1:]:
-                started.append(await test_final_model.start(world, name, joins=started[0][0]))
-            services = [service for _, service in started]
-            statuses.extend([await until(s, reached(to) if to else finished) for s in services])
-            if not to:
-                await finish(world, *services)
-            async with trio.open_nursery() as nursery:
-                for service in services:
-                    nursery.start_soon(service.drain, 20.0)
-            for name, (node, service) in zip(names, started, strict=True):
-                assert not node.machine.guard.faults()
-                if self.spec.mode == "collective":
-                    self.opened[name] = self.opened[node.peer_id]
-                    self.left[name] = state_of(service._mode._model)
-
-        play(self.folder, script)
-        return statuses
-
-    def store(self, name):
-        return Store(next((self.folder / name).glob(f"**/{self.spec.run_id}")), self.spec)
-
-    def amend(self, *others, length=None, standings=(), stopped=False, **request):
-        """Amend on a paused or stopped node, and let it and some others enter the phase."""
-
-        def paused(method, **params):
-            if method == "export":
-                raise NodeError("paused")
-
-        own = self.store("one")
-        drafter = Drafter(
-            store=own,
-            chain=own.newest(),
-            daemon=None if stopped else paused,
-            me=OWNER.peer_id,
-            members=frozenset(),
-            say=print,
-            standings=standings,
-        )
-        amendment = drafter.draft(Request(length=length and NewLength(length), **request))
-        chain = drafter.chain.extended(Signed.of(amendment, OWNER), verify_signature)
-        for store in map(self.store, ("one", *others)):
-            store.keep(chain)
-            store.schedule(chain)
-            for file in own.files.glob(f"*{PARAMETERS_SUFFIX}") if store.files != own.files else ():
-                shutil.copy(file, store.files)
-        own.enter_scheduled()
-        return chain
-
-
-def state_of(replica):
-    """Return the step, and the outer state with the local model and its optimizer state."""
-    tensors = {**replica.whole()[1], **replica.outer.private()}
-    if replica.inner.keeps_progress:
-        tensors |= {f"own/{name}": tensor for name, tensor in replica.learner.state()[1].items()}
-    return replica.step, {name: tensor.clone() for name, tensor in tensors.items()}
 
 
 def assert_same(one, other):
@@ -163,7 +56,7 @@ def test_a_member_that_was_offline_and_is_further_than_the_owner_prevails(run, k
 
 @pytest.mark.parametrize("kind", ["recipe", "plain"])
 @pytest.mark.parametrize("to", [2, 12])
-def test_steps_after_the_amendment_was_signed_are_kept(run, kind, to, steps):  # noqa: F811
+def test_steps_after_the_amendment_was_signed_are_kept(run, kind, to, steps):
     steps.pause_s = lambda step: 0.1
     run.create(kind)
     run.train("two", to=to)
@@ -203,7 +96,7 @@ def test_a_rewind_among_skipped_phases_discards_the_state(run, caplog):
 
 
 @pytest.mark.parametrize("seats", [2, 3])
-def test_a_group_trains_each_sample_of_an_extension_once(run, steps, seats):  # noqa: F811
+def test_a_group_trains_each_sample_of_an_extension_once(run, steps, seats):
     """With two seats, one node is in reserve."""
     steps.pause_s, steps.sample_s = lambda step: 0.1, 10.0
     run.create("recipe", peers=3, tail=f"group_max = {seats}\n")
@@ -213,7 +106,7 @@ def test_a_group_trains_each_sample_of_an_extension_once(run, steps, seats):  # 
     steps.positions.clear()
     assert [status["step"] for status in run.train("one", "two", "three")] == [2 * STEPS] * 3
     assert len(steps.positions) > 1
-    assert len(steps.all()) == len(set(steps.all()) - before) >= STEPS * test_adaptive.BATCH
+    assert len(steps.all()) == len(set(steps.all()) - before) >= STEPS * adaptive_runs.BATCH
 
 
 @pytest.mark.parametrize("mode", ["pipeline", "gossip", "moe"])

@@ -5,9 +5,9 @@ from safetensors.torch import load_file
 
 from murmura.node.create.choices import Choices
 from murmura.node.create.run_file import create_run_file
-from tests.node.test_collective import play
-from tests.node.test_final_model import export
-from tests.node.test_week import Week
+from tests.node.collective_runs import play
+from tests.node.short_runs import export
+from tests.node.volunteers import Week
 from tests.swarm.data.corpus.runs import write_rows
 from tests.swarm.huggingface.families import write_family
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 
 import pytest
 import torch
@@ -18,21 +17,13 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.hub import with_all_weights
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.model_files.folder import shards_by_tensor
+from tests.node.collective_runs import play, train, until
+from tests.node.hub_models import cache, write_sharded
 from tests.node.nodes import invite_of
-from tests.node.test_collective import play, train, until
 from tests.swarm.data.corpus.runs import faq, write_rows
 from tests.swarm.data.shards.conftest import serve as serve
-from tests.swarm.huggingface.folders import make_folder, transformers
 
 pytestmark = pytest.mark.slow
-
-
-def write_sharded(folder):
-    make_folder(folder, tie_word_embeddings=True)
-    model = transformers.AutoModelForCausalLM.from_pretrained(folder)
-    (folder / "model.safetensors").unlink()
-    model.save_pretrained(folder, max_shard_size="30KB")
-    return folder
 
 
 def new_run(folder, model=MODEL):
@@ -42,13 +33,6 @@ def new_run(folder, model=MODEL):
     text = create_run_file(str(folder / "faq.jsonl"), choices, said.append)
     (folder / "run.toml").write_text(text)
     return read_run_file(folder / "run.toml"), "\n".join(said)
-
-
-def cache(folder):
-    repository = folder / "hub-cache/models--local--model"
-    (repository / "refs").mkdir(parents=True, exist_ok=True)
-    (repository / "refs/main").write_text(COMMIT)
-    return shutil.copytree(folder / "model", repository / "snapshots" / COMMIT)
 
 
 def test_new_reads_only_headers_and_works_offline_from_the_cache(tmp_path, serve, monkeypatch):

@@ -12,33 +12,13 @@ from murmura.node.run.file import read_run_file
 from murmura.swarm.huggingface.adapters import load_adapters
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from murmura.swarm.pipeline.trainer.data import load_dataset
+from tests.node.collective_runs import play, train, until
 from tests.node.nodes import World, invite_of
-from tests.node.test_collective import play, train, until
-from tests.swarm.data.corpus.runs import edited, faq, write_rows
-from tests.swarm.huggingface.folders import make_folder, transformers, write_letters
+from tests.node.pretrained_runs import STEPS, write_run
+from tests.swarm.data.corpus.runs import faq, write_rows
+from tests.swarm.huggingface.folders import make_folder, transformers
 
 pytestmark = pytest.mark.trio
-
-STEPS = 12
-
-
-def write_run(folder: Path, mode: str, *, stages: int = 0, rank: int = 0) -> Path:
-    """Write what `murmura new` writes, but shorter."""
-    letters = str(write_letters(folder / "letters"))
-    write_rows(folder / "letters/faq.jsonl", faq(20))
-    text = run_file_for(letters, model=str(folder / "model"), stages=stages, rank=rank)
-    lines = [line for line in text.splitlines() if not line.startswith(("tokens = ", "passes = "))]
-    changed = "\n".join(lines).replace("[training]", f"[training]\nsteps = {STEPS}")
-    changed = edited(changed, lr=0.01)
-    if stages > 1:  # to compare the result with that of one process
-        changed = edited(changed, activations="exact")
-    changed = changed.replace("[collective]", "[collective]\npeers_to_start = 2")
-    if mode == "gossip":
-        changed = changed.partition("[collective]")[0].replace('"collective"', '"gossip"')
-        changed += "[gossip]\nneighbours_to_start = 1\n"
-    path = folder / "run.toml"
-    path.write_text(changed)
-    return path
 
 
 @pytest.mark.parametrize("rank", [0, 4], ids=["whole", "adapters"])

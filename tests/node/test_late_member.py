@@ -10,10 +10,10 @@ from safetensors.torch import load_file
 
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.files.run_end import RunEnd
-from tests.node import test_own_data
-from tests.node.test_collective import finished, play, until
-from tests.node.test_final_model import TABLES, export, write_run
-from tests.node.test_own_data import start
+from tests.node import own_data_runs
+from tests.node.collective_runs import finished, play, until
+from tests.node.own_data_runs import start
+from tests.node.short_runs import TABLES, export, write_run
 
 pytestmark = pytest.mark.trio
 
@@ -55,9 +55,9 @@ def test_a_late_member_gets_the_final_model(tmp_path, mode, lack):
 @pytest.mark.parametrize("own", [False, True])
 @pytest.mark.slow
 def test_it_works_for_the_runs_that_new_writes(tmp_path, own):
-    text = test_own_data.write_text(tmp_path, "one", 100)
+    text = own_data_runs.write_text(tmp_path, "one", 100)
     if own:
-        test_own_data.write_run(tmp_path, text)
+        own_data_runs.write_run(tmp_path, text)
     else:
         (tmp_path / "run.toml").write_text(run_file_for(str(text), context=16, tokens=2000))
     arrive_late(tmp_path)
@@ -67,8 +67,8 @@ def test_it_works_for_the_runs_that_new_writes(tmp_path, own):
 @pytest.mark.sampled
 @pytest.mark.guard
 def test_a_false_report_of_the_end_does_not_make_it_a_trainer(tmp_path, monkeypatch, mode):
-    text = test_own_data.write_text(tmp_path, "one", 100)
-    test_own_data.write_run(tmp_path, text, mode=mode, members=2)
+    text = own_data_runs.write_text(tmp_path, "one", 100)
+    own_data_runs.write_run(tmp_path, text, mode=mode, members=2)
     monkeypatch.setattr(RunEnd, "wait", staticmethod(trio.lowlevel.checkpoint))
 
     async def script(world):

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.node.test_collective import play, until
-from tests.node.test_final_model import start, write_run
+from tests.node.collective_runs import play, until
+from tests.node.short_runs import start, write_run
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
 

@@ -23,39 +23,16 @@ from murmura.swarm.data.chat import derive
 from murmura.swarm.tokenizers.loading import load_tokenizer
 from tests.fakes.directory import MemoryDirectory
 from tests.fakes.host import MemoryStream
-from tests.node.monitoring.test_http_server import get
-from tests.node.nodes import invite_of, open_world
-from tests.node.test_collective import finished, play, train, until
-from tests.node.test_final_model import export
+from tests.node.collective_runs import finished, play, until
+from tests.node.http.client import get
+from tests.node.nodes import open_world
+from tests.node.own_data_runs import MARKER, STEPS, start, write_run, write_text
+from tests.node.short_runs import export
 from tests.patience import PATIENCE_S
 from tests.swarm.data.corpus.runs import edited, new, write_rows
 from tests.swarm.huggingface.folders import make_folder
 
 pytestmark = pytest.mark.trio
-
-MARKER = "xylophonequartz"
-STEPS = 16
-
-
-def write_text(folder, name, lines):
-    path = folder / f"{MARKER}-{name}" / f"{MARKER}.txt"
-    path.parent.mkdir(exist_ok=True)
-    path.write_text("".join(f"{name} {n} {MARKER} {n * n}\n" for n in range(lines)))
-    return path
-
-
-def write_run(folder, data, *, passes=2, **own):
-    text = run_file_for(str(data), own_data=True, **own, context=32, passes=passes)
-    keys = {"layers": 1, "width": 16, "steps": STEPS, "evaluate_every": 8, "warmup_steps": 0}
-    (folder / "run.toml").write_text(edited(text, **keys))
-
-
-async def start(world, name, joins=None, **flags):
-    flags |= {"join": invite_of(joins)} if joins else {"run": str(world.folder / "run.toml")}
-    node = await world.node(name, threads=1, nice=0, **flags)
-    await node.joining.run_known.wait()
-    await world.nursery.start(node.checkpoints.run)
-    return node, await train(world, node)
 
 
 def train_pair(folder, **flags):

@@ -18,9 +18,9 @@ from murmura.swarm.files.sparse_model import SparseModel
 from murmura.swarm.pipeline.monitoring import Monitor
 from murmura.swarm.pipeline.reference import train_reference
 from murmura.swarm.pipeline.trainer.data import load_dataset
-from tests.node.test_huggingface import write_run
-from tests.node.test_replaced_host import STEPS
-from tests.node.test_replaced_host import cluster as cluster
+from tests.node.pipelines import STEPS
+from tests.node.pipelines import cluster as cluster
+from tests.node.pretrained_runs import write_run
 from tests.swarm.huggingface.folders import make_folder
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]

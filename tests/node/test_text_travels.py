@@ -9,38 +9,11 @@ import trio
 
 from murmura.node.run.file import read_run_file
 from murmura.swarm.data.legacy.documents import read_documents
+from tests.node.collective_runs import play, train, until
 from tests.node.nodes import World, invite_of
-from tests.node.test_collective import play, train, until
+from tests.node.text_runs import write_run
 
 pytestmark = pytest.mark.trio
-
-RUN = """
-name = "letters"
-mode = "collective"
-[data]
-kind = "documents"
-pattern = "{place}"
-sha256 = "{sha256}"
-[model]
-layers = 1
-width = 8
-heads = 1
-context = 8
-[training]
-batch = 2
-steps = 3
-"""
-
-
-def write_run(folder: Path) -> str:
-    letters = folder / "letters"
-    letters.mkdir()
-    for name in ("a", "b"):
-        (letters / f"{name}.txt").write_text(f"Dear {name}, the geese fly south.\r\n" * 50)
-    sha256 = read_documents(str(letters), bytes_max=1 << 24).sha256
-    path = folder / "run.toml"
-    path.write_text(RUN.format(place=letters, sha256=sha256))
-    return str(path)
 
 
 @pytest.mark.parametrize("flag", ["private", "share_text"])

@@ -2,22 +2,18 @@
 
 import functools
 import re
-import time
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
 import torch
-from safetensors.torch import load_file
 
 from murmura.node.amendments.keys import default_key
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.control.local import LocalNode
-from murmura.node.errors import NodeError
 from tests.node.owners import security_table
 from tests.node.processes import Daemon, daemons
-from tests.patience import PATIENCE_S
-from tests.processes.test_mixed_releases import released  # noqa: F401 - a fixture
+from tests.processes.amending import FLAGS, amend, finished, until, weights
+from tests.processes.releases import released as released
 
 pytestmark = pytest.mark.process
 
@@ -27,7 +23,6 @@ TABLES = {
     "pipeline": "stages = 2\nmicrobatches = 2",
     "moe": "grid = [2, 2]\nhidden = 16",
 }
-FLAGS = ("--threads", "1", "--nice", "0", "--checkpoint-every-steps", "8")
 ENDLESS = 1_000_000
 
 
@@ -58,46 +53,6 @@ def start(tmp_path_factory):
 
     with daemons() as started:
         yield start
-
-
-def until(node, condition):
-    """Unlike `wait_until`, this lasts through the node's restarts."""
-    deadline_s = time.monotonic() + PATIENCE_S
-    while time.monotonic() < deadline_s and node.process.poll() is None:
-        with suppress(NodeError, KeyError):
-            if condition(status := node.ask("status")):
-                return status
-        time.sleep(0.2)
-    raise AssertionError(node.tail(40))
-
-
-def finished(nodes, amendments):
-    def is_done(status):
-        services = status["services"]
-        return (
-            len(services["amendments"]["applied"]) == amendments
-            and services[status["run"]["mode"]]["finished"]
-        )
-
-    statuses = [until(node, is_done) for node in nodes]
-    assert not any(status["network"]["faults"] for status in statuses)
-    return {status["services"][status["run"]["mode"]]["step"] for status in statuses}
-
-
-def amend(node, *options):
-    done = node.command("amend", *options)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
-
-
-def weights(node, *options):
-    path = node.paths.state_dir / f"{time.monotonic_ns()}.safetensors"
-    done = node.command(*options or ["export"], str(path))
-    assert done.returncode == 0, done.stderr
-    tensors = load_file(path)
-    # Gossip moves a moe run's other parameters at any learning rate.
-    names = [name for name in tensors if ".experts." in name] or tensors
-    return torch.cat([tensors[name].flatten() for name in sorted(names)])
 
 
 @pytest.mark.parametrize("mode", TABLES)
@@ -185,7 +140,7 @@ def test_members_apply_the_amendment_of_a_paused_owner(start):
 @pytest.mark.slow
 @pytest.mark.parametrize("released", ["54ddfb1"], indirect=True)
 @pytest.mark.parametrize("mode", ["collective", "pipeline"])
-def test_a_member_of_an_earlier_release_follows_an_extension(start, released, mode):  # noqa: F811
+def test_a_member_of_an_earlier_release_follows_an_extension(start, released, mode):
     owner, _ = nodes = start(mode, release=released)
     done = owner.command("amend", "--steps", "+8")
     assert ("restart from step 24" in done.stderr) == (mode == "pipeline"), done.stderr

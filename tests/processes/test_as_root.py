@@ -14,7 +14,7 @@ import pytest
 from murmura.node import exit_codes
 from murmura.node.control.local import LOOPBACK, MURMURA
 from murmura.node.host.identity import Identity
-from tests.node.test_final_model import write_run
+from tests.node.short_runs import write_run
 from tests.patience import PATIENCE_S
 
 USER, OTHER = 61234, 61235

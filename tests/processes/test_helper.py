@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.processes.runs import ALONE
 from tests.processes.swarm import ProcessSwarm, process_swarm
-from tests.processes.test_power_loss import ALONE
 
 pytestmark = pytest.mark.process
 

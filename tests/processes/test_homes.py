@@ -9,32 +9,15 @@ import pytest
 
 from tests.patience import PATIENCE_S
 from tests.processes.forked import ForkedDaemon
+from tests.processes.home_nodes import start, train_on
 from tests.processes.homes import PUBLIC, ROUTERS, Homes, missing, open_homes
-from tests.processes.swarm import ProcessSwarm, pipeline, process_swarm
+from tests.processes.swarm import ProcessSwarm, process_swarm
 
 pytestmark = [
     pytest.mark.process,
     pytest.mark.skipif(bool(missing()), reason=f"homes behind routers: {missing()}"),
 ]
 TWO_HOMES = list(ROUTERS)[:2]
-
-
-def start(swarm: ProcessSwarm, homes: Homes, *names: str) -> None:
-    """Start a node on each of these hosts, the first of which begins the run."""
-    for name in names:
-        entry = ("--join", swarm.invite()) if swarm.nodes else ("--run", str(swarm.run_file))
-        node = ForkedDaemon(
-            swarm.folder / name,
-            *entry,
-            *("--listen", "/ip4/0.0.0.0/tcp/4001", "--notices", "off"),
-            *("--data", str(swarm.folder / "text"), "--threads", "1", "--nice", "0"),
-            network=homes.namespace(name),
-        )
-        swarm.adopt(name, node)
-        if name == names[0]:
-            node.wait_ready(PATIENCE_S)
-    first = swarm.nodes[names[0]]
-    swarm.wait(lambda: len(pipeline(first)["members"]) == len(names), patience_s=PATIENCE_S)
 
 
 def circuits_of(node: ForkedDaemon) -> int:
@@ -50,11 +33,6 @@ def speaks_directly(node: ForkedDaemon, other: ForkedDaemon) -> bool:
     return any(
         found["peer_id"] == peer and not found["relayed"] for found in node.ask("peers")["peers"]
     )
-
-
-def train_on(swarm: ProcessSwarm, node: ForkedDaemon) -> None:
-    reached = swarm.step(node)
-    swarm.wait(lambda: swarm.step(node) > reached + 5, patience_s=PATIENCE_S)
 
 
 def test_homes_train_on_when_the_member_that_relays_for_them_is_killed(tmp_path: Path) -> None:

@@ -10,8 +10,8 @@ from benchmarks.pretraining.local_hub import MODEL
 from murmura.node.control.local import LocalNode, stop_all
 from murmura.node.errors import NodeError
 from tests.contract.runs import command
+from tests.node.hub_models import cache, write_sharded
 from tests.node.processes import environment
-from tests.node.test_hub_pipeline import cache, write_sharded
 from tests.patience import PATIENCE_S
 from tests.swarm.data.corpus.runs import faq, write_rows
 from tests.swarm.data.shards.conftest import serve as serve

@@ -3,24 +3,17 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from murmura.node.control.local import stop_all
 from tests.node.processes import daemons, murmura
 from tests.patience import PATIENCE_S
+from tests.processes.fine_tuning import trained
 from tests.processes.forked import ForkedDaemon
 from tests.swarm.huggingface.folders import make_folder, transformers, write_letters
 
 pytestmark = pytest.mark.process
-
-
-def trained(status: dict[str, Any]) -> bool:
-    """All steps are behind this node's model, and averaged."""
-    section = status["services"].get(status["run"]["mode"] or "", {})
-    at_end = section.get("steps") is not None and section.get("step") == section["steps"]
-    return at_end and section.get("finished", True)
 
 
 @pytest.mark.parametrize("flags", [(), ("--stages", "2")], ids=["collective", "pipeline"])

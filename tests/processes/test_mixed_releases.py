@@ -1,12 +1,8 @@
 """Daemons of this checkout train together with those of earlier releases, which are taken from git."""
 
 import os
-import re
 import subprocess
-import sys
-import sysconfig
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 import torch
@@ -14,22 +10,16 @@ from safetensors.torch import load_file
 
 from murmura.node.control.local import MURMURA, LocalNode
 from tests.patience import PATIENCE_S
-from tests.swarm.data.corpus.runs import edited, faq, write_rows
-from tests.swarm.data.legacy.runs import legacy_run_file
+from tests.processes.releases import TEXT_MODEL, TRAINING, run_file_of
+from tests.processes.releases import released as released
+from tests.swarm.data.corpus.runs import faq, write_rows
 from tests.swarm.huggingface.folders import make_folder
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-RELEASES = {
-    "bafd2b1": ("bafd2b13a98a178be00b92d5958168d9f5dad727", "node.cli"),
-    "54ddfb1": ("54ddfb1085ade7f5a90cd7b4e463a830bfd73e4f", "murmura"),
-}
-"""The commit of each, and the module of its command line."""
 STEPS = 30
 
-TEXT_MODEL = '[model]\nkind = "byte-transformer"\nlayers = 3\nwidth = 32\nheads = 2\ncontext = 32\n'
 DIGITS = '[data]\nkind = "digits"\n[model]\nkind = "mlp"\nlayers = 3\nwidth = 32\n'
-TRAINING = "[training]\nbatch = 6\nsteps = 1000000\nevaluate_every = 10\nevaluation_samples = 6\n"
 TABLES = {
     "pipeline": "stages = 3\nmicrobatches = 6\nreplicas_to_start = 1\ndirect = true",
     "collective": "local_steps = 10\npeers_to_start = 3",
@@ -42,63 +32,6 @@ TOGETHER = {
     "gossip": lambda section: section["neighbours_live"] == 2 and section["models_taken"] > 0,
     "moe": lambda section: section["peers"] == 3 and section["experts_hosted"] > 0,
 }
-VARIANTS = {
-    "text": "local_steps = 10",
-    "documents": "local_steps = 10",
-    "chats": "",
-    "recipe": "",
-    "own data": "",
-    "verified": 'local_steps = 5\naggregate = "clip"\n[security]\nverify = true',
-    "lion": 'local_steps = 10\nmethod = "lion"',
-    "one_byte": 'local_steps = 10\nmethod = "one_byte"',
-}
-"""Collective runs, with their tables. The first three are the older kinds of data."""
-
-
-def run_file_of(variant, folder, released):
-    """Write the file of a run without an end in sight, as far as possible with the release."""
-
-    def ask(*words):
-        environ = released["environ"] | {"MURMURA_STATE_DIR": str(folder / "node")}
-        return subprocess.check_output([*released["command"], *words], env=environ, text=True)
-
-    (text := folder / "text.txt").write_text("".join(f"{n} bottles\n" for n in range(5000)))
-    if variant == "chats":
-        model = make_folder(folder / "model", max_position_embeddings=64)
-        run = legacy_run_file(write_rows(folder / "faq.jsonl", faq(400)), model)
-        run = edited(run, steps=1_000_000, batch=2)
-    elif variant in ("recipe", "own data"):
-        run = ask("new", text, *(["--own-data"] if variant == "own data" else []))
-        run = re.sub(r"(?m)^(steps|passes|tokens) = .*", "steps = 1000000", run)
-        run = re.sub(r"(?m)^passes_max = .*", "passes_max = 1000000", run)
-        run = edited(run, width=32, batch=4)
-    else:
-        data = ask(
-            "config", "data", text, "--kind", "documents" if variant == "documents" else "text"
-        )
-        run = f'name = "old"\nmode = "collective"\n{data}{TEXT_MODEL}{TRAINING}'
-        run += f"[collective]\n{VARIANTS[variant]}\n"
-    (path := folder / "run.toml").write_text(run)
-    return path
-
-
-@pytest.fixture(scope="module", params=RELEASES)
-def released(request, tmp_path_factory):
-    """Return the arguments with which a `LocalNode` runs the release."""
-    commit, module = RELEASES[request.param]
-    folder = tmp_path_factory.mktemp("release")
-    archive = subprocess.run(
-        ["git", "archive", commit], cwd=Path(__file__).parents[2], capture_output=True, check=False
-    )
-    if archive.returncode:
-        pytest.skip("this checkout lacks the release's commit")
-    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
-    # -S skips murmura.pth, which would resolve the release's package names to this checkout.
-    path = os.pathsep.join([str(folder), sysconfig.get_path("purelib")])
-    return {
-        "command": (sys.executable, "-S", "-P", "-m", module),
-        "environ": {**os.environ, "PYTHONPATH": path},
-    }
 
 
 @pytest.mark.parametrize("releases", ["new new old", "old old new"])

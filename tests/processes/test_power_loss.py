@@ -12,6 +12,7 @@ from murmura.protocols.ids import RunID
 from murmura.swarm.pipeline.recovery.vote_file import Kept, read_vote
 from tests.processes.forked import ForkedDaemon
 from tests.processes.links import Links, open_links
+from tests.processes.runs import ALONE
 from tests.processes.swarm import ProcessSwarm, pipeline, process_swarm
 
 pytestmark = pytest.mark.process
@@ -99,21 +100,6 @@ def test_a_vote_that_cannot_be_read_is_refused_and_its_node_goes_on_with_the_oth
         run = RunID(bytes.fromhex(folder.name))
         swarm.wait(lambda: vote.read_bytes() != b"torn")
         assert read_vote(vote, run) == Kept()
-
-
-ALONE = """\
-name = "alone"
-mode = "{mode}"
-[data]
-kind = "digits"
-[model]
-kind = "mlp"
-[{mode}]
-{settings}
-[training]
-batch = 16
-steps = 1000000
-"""
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,8 @@ from safetensors.torch import load_file
 
 from murmura.node.control.local import MURMURA, LocalNode
 from tests.patience import PATIENCE_S
-from tests.processes.test_mixed_releases import VARIANTS, released, run_file_of  # noqa: F401
+from tests.processes.releases import VARIANTS, run_file_of
+from tests.processes.releases import released as released
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -29,7 +30,7 @@ def exported(folder, name, command, environ):
 
 @pytest.mark.parametrize("released", ["54ddfb1"], indirect=True)
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_a_released_state_is_exported_and_resumed(tmp_path_factory, released, variant):  # noqa: F811
+def test_a_released_state_is_exported_and_resumed(tmp_path_factory, released, variant):
     folder = tmp_path_factory.mktemp("r")
     flags = ("--run", str(run_file_of(variant, folder, released)), "--threads", "1")
     with LocalNode(folder / "node", *flags, **released) as node:

@@ -6,7 +6,7 @@ import torch
 from murmura.node.cli.commands.new import run_file_for
 from tests.devices.runs import start, until
 from tests.node.processes import daemons
-from tests.processes.test_amendments import weights
+from tests.processes.amending import weights
 from tests.swarm.data.corpus.runs import edited
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]

@@ -14,8 +14,8 @@ from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.averaging.exchange import Exchange
 from tests.devices.runs import until, write_run
 from tests.node.processes import daemons
+from tests.processes.amending import weights
 from tests.processes.forked import ForkedDaemon
-from tests.processes.test_amendments import weights
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

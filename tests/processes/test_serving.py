@@ -11,8 +11,8 @@ from murmura.node.control.local import stop_all
 from murmura.protocols.shown import shown_lines
 from tests.node.processes import daemons
 from tests.patience import PATIENCE_S
+from tests.processes.fine_tuning import trained
 from tests.processes.forked import ForkedDaemon
-from tests.processes.test_huggingface import trained
 from tests.swarm.data.corpus.runs import faq, write_rows
 from tests.swarm.huggingface.families import write_family
 

@@ -15,7 +15,7 @@ from benchmarks.utilization.records import RECORDS, SAMPLE_S
 from murmura.node.control.local import MURMURA, LocalNode
 from murmura.node.run.file import read_run_file
 from murmura.swarm.kinds.opening import open_text
-from tests.processes.test_amendments import until
+from tests.processes.amending import until
 from tests.swarm.data.shards.corpora import write_corpus, write_tokenizer
 
 pytestmark = pytest.mark.process

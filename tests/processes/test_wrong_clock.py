@@ -8,41 +8,10 @@ from typing import Any
 import pytest
 
 from murmura.node.control.local import LocalNode
-from tests.node.processes import REPOSITORY, environment, write_run_file
+from tests.node.processes import environment, write_run_file
+from tests.processes.board import Board
 
 pytestmark = pytest.mark.process
-
-OWN_CLOCK = """\
-import os, time
-
-_right = time.time
-
-def _time():
-    with open(os.environ["CLOCK_AHEAD"]) as file:
-        return _right() + float(file.read() or 0)
-
-time.time = _time
-"""
-"""Python runs this before anything else, in the daemon and in its dht process alike."""
-
-
-class Board:
-    """A computer whose clock the test sets."""
-
-    def __init__(self, folder: Path) -> None:
-        self._ahead = folder / "ahead"
-        (folder / "clock").mkdir()
-        (folder / "clock" / "sitecustomize.py").write_text(OWN_CLOCK)
-        self.environ = {
-            **environment(folder),
-            "PYTHONPATH": f"{folder / 'clock'}:{REPOSITORY}",
-            "CLOCK_AHEAD": str(self._ahead),
-        }
-
-    def set_clock(self, *, ahead_s: float) -> None:
-        new = self._ahead.with_suffix(".new")
-        new.write_text(str(ahead_s))
-        new.replace(self._ahead)
 
 
 def listed(status: dict[str, Any]) -> bool:

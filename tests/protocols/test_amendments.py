@@ -5,37 +5,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from murmura.node.host.identity import Identity
 from murmura.node.host.identity import verify_signature as verify
-from murmura.protocols.amendments.amendment import CONTINUE, Access, Amendment, Phase, Recut
+from murmura.protocols.amendments.amendment import CONTINUE, Access, Phase, Recut
 from murmura.protocols.amendments.chain import _CONTEXT, Chain, Links, Signed
 from murmura.protocols.amendments.follower import Follower, Message
 from murmura.protocols.core import Received, Send
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.run import run_from_plain
-
-OWNER, STRANGER = Identity(b"o" * 32), Identity(b"s" * 32)
-PLAIN = {
-    "name": "letters",
-    "mode": "collective",
-    "data": {"kind": "examples", "sha256": "0" * 64},
-    "security": {"owner_key": str(OWNER.peer_id)},
-}
-RUN = run_from_plain(PLAIN)
-EMPTY = Chain(RUN)
-
-
-def phase(**changes):
-    return Phase(**{"steps": 500, "lr": 0.001, "step": 100, "weights": "a" * 64} | changes)
-
-
-def link(chain, key=OWNER, **changes):
-    values = {"previous": chain.rank.digest, "owner": chain.owner, "author": key.peer_id}
-    return Signed.of(Amendment(**values | changes), key)
-
-
-def amended(chain, key=OWNER, **changes):
-    return chain.extended(link(chain, key, **changes), verify)
+from tests.protocols.chains import EMPTY, OWNER, PLAIN, RUN, STRANGER, amended, link, phase
 
 
 def signed_plain(plain):

@@ -25,24 +25,13 @@ from murmura.protocols.frames import (
     number_untrusted,
     unpack_untrusted,
 )
+from tests.protocols.strategies import messages
 
 LIMITS = Limits()
 specs = st.builds(
     TensorSpec,
     st.sampled_from(sorted(DTYPE_BYTES)),
     st.lists(st.integers(0, 50), max_size=4).map(tuple),
-)
-messages = st.recursive(
-    st.none()
-    | st.booleans()
-    | st.integers(-(2**63), 2**63)
-    | st.floats(allow_nan=False)
-    | st.text(max_size=20)
-    | st.binary(max_size=20),
-    lambda inner: (
-        st.lists(inner, max_size=4) | st.dictionaries(st.text(max_size=5), inner, max_size=4)
-    ),
-    max_leaves=10,
 )
 
 

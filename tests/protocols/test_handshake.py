@@ -21,7 +21,7 @@ from murmura.protocols.handshake import (
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.replies import ErrorReply, Hello, Welcome
 from murmura.protocols.schema import encode
-from tests.protocols.test_frames import messages
+from tests.protocols.strategies import messages
 
 RUN = RunID(bytes(range(32)))
 A, B, C = PeerID(b"peer A"), PeerID(b"peer B"), PeerID(b"peer C")

@@ -5,22 +5,13 @@ import random
 import pytest
 
 from murmura.protocols.codes import CodeError
-from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.invite import Invite, InviteError, invite_from_text
 from murmura.protocols.relay_access import (
-    ROOM_MAX,
-    RelayLocation,
-    RelayToken,
     Rooms,
     room_of,
     token_from_text,
 )
-
-PEERS = [PeerID.from_ed25519(bytes([number]) * 32) for number in range(ROOM_MAX + 1)]
-ONE, OTHER = RunID(b"1" * 32), RunID(b"2" * 32)
-TOKEN = RelayToken(
-    at=RelayLocation(peer=PEERS[0], addresses=("/ip4/127.0.0.1/tcp/4001",)), secret=b"s" * 32
-)
+from tests.protocols.relays import ONE, OTHER, PEERS, TOKEN
 
 
 def test_a_token_survives_pasting_but_no_typo():

@@ -27,8 +27,8 @@ from murmura.swarm.files.published_model import PublishedModel
 from murmura.swarm.model_files.folder import PARTIAL_LIST, files_in, weight_files, weights_named_by
 from murmura.swarm.state.chunks import FetchError
 from tests.swarm.data.shards.conftest import serve as serve
-from tests.swarm.test_files import play
-from tests.swarm.test_sparse_model import CUTS, MB, TENSORS, small_files
+from tests.swarm.file_peers import play
+from tests.swarm.sparse_models import CUTS, MB, TENSORS, small_files
 
 pytestmark = pytest.mark.trio
 

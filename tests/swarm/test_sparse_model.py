@@ -16,22 +16,11 @@ from murmura.swarm.files.giving import GivenFiles
 from murmura.swarm.files.sparse_model import SparseModel
 from murmura.swarm.files.weights import stage_tensors, tensor_spans, weights_digest
 from murmura.swarm.model_files.folder import PARTIAL_LIST, check_files, files_in, weight_files
-from murmura.swarm.models.cut import cut_of
 from murmura.swarm.state.chunks import FetchError
-from tests.swarm.test_files import World, world
+from tests.swarm.file_peers import World, world
+from tests.swarm.sparse_models import CUTS, MB, TENSORS, small_files
 
 pytestmark = pytest.mark.trio
-
-MB = 1 << 20
-TENSORS = {f"model.layers.{i}.weight": torch.arange(float(MB)) + i for i in range(3)}
-CUTS = [cut_of(layers=3, stages=3, stage=stage) for stage in range(3)]
-
-
-def small_files(folder: Path) -> Path:
-    folder.mkdir(exist_ok=True)
-    for name in ("config.json", "tokenizer.json"):
-        (folder / name).write_text("{}")
-    return folder
 
 
 async def founder(here: World) -> tuple[PeerID, GivenFiles]:

@@ -8,9 +8,9 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from tests.deploy.live.tools import until
+from tests.processes.home_nodes import start, train_on
 from tests.processes.homes import PUBLIC, ROUTERS, open_homes
 from tests.processes.swarm import process_swarm
-from tests.processes.test_homes import start, train_on
 
 HOMES = list(ROUTERS)[:3]
 OVERLAY = {name: f"10.9.0.{number}" for number, name in enumerate(("public", *HOMES), start=1)}

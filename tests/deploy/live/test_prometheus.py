@@ -14,8 +14,8 @@ from tests.deploy.live.prometheus import RULES, free_port, prometheus, scrape_jo
 from tests.deploy.live.runs import run_file
 from tests.deploy.live.tools import DEPLOY, run, until
 from tests.node.processes import REPOSITORY, environment
+from tests.processes.board import Board
 from tests.processes.forked import ForkedDaemon
-from tests.processes.test_wrong_clock import Board
 
 TABLES = {
     "collective": "local_steps = 10",

@@ -12,8 +12,8 @@ from murmura.swarm.huggingface.causal_lm import CausalLm
 from murmura.swarm.learner.task import open_task
 from tests.contract.runs import command
 from tests.moe.huggingface.runs import new_run, published_run
+from tests.node.collective_runs import finished, play, train, until
 from tests.node.nodes import invite_of
-from tests.node.test_collective import finished, play, train, until
 from tests.swarm.huggingface.families import transformers, write_family
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]

@@ -19,34 +19,17 @@ from murmura.node.errors import BusyError, ControlError, NodeError
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.identity import Identity
 from murmura.node.host.paths import Paths
-from murmura.node.host.systemd import Supervisor
 from murmura.node.machine.network import Network
 from murmura.node.participation.participation import Participation
 from murmura.node.services import Service
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.swarm.mode import Progress
-from tests.fakes.directory import MemoryDht
-from tests.fakes.host import MemoryNetwork
+from tests.node.assembly.stand_ins import Recorder, memory_network
 from tests.node.http.client import get
 from tests.node.nodes import RUN_TOML, make_startup
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
-
-
-class Recorder(Supervisor):
-    """Stands in for systemd; sets an event when the node is ready."""
-
-    def __init__(self) -> None:
-        super().__init__({})
-        self.is_ready = trio.Event()
-        self.stopped_within_s: float | None = None
-
-    def ready(self) -> None:
-        self.is_ready.set()
-
-    def stopping(self, deadline_s: float) -> None:
-        self.stopped_within_s = deadline_s
 
 
 class Training:
@@ -86,15 +69,6 @@ class Training:
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         return {"bytes": 0, "step": 41}
-
-
-@asynccontextmanager
-async def memory_network(
-    config: NodeConfig, paths: Paths, identity: Identity, rng: random.Random
-) -> AsyncIterator[Network]:
-    async with MemoryNetwork.open() as network:
-        host = network.join(identity.peer_id)
-        yield Network(host=host, directory=MemoryDht().directory(identity))
 
 
 class Scene:

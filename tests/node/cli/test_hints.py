@@ -12,12 +12,12 @@ import click
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.cli.entry import ALIASES, murmura, run
+from murmura.node.cli.entry import run
 from murmura.node.run.file import read_run_file
 from murmura.swarm.kinds.opening import open_text
+from tests.node.cli.flags import COMMANDS, unknown_flags
 
 ROOT = Path(__file__).parents[3]
-FLAG = re.compile(r"(?<![\w-])--[a-z][a-z0-9-]*")
 # A command line follows code markup, a prompt or a wrapper, and ends at markup or a shell operator.
 PREFIX = r"`|<code>|bin/|\$[ (]|&& |-- |: |then |exec \w+ |timeout \d+ |=\S+ "
 LINE = r"murmura ((?:[a-z]|--)[^`<>|;&#)\n]*)"
@@ -73,26 +73,6 @@ SHOWN_BY = {
 
 A command's module belongs to that command. Any other module must spell out `murmura COMMAND --flag`.
 """
-
-
-def walk(command: click.Command, name: str = "") -> Iterator[tuple[str, click.Command]]:
-    yield name, command
-    if isinstance(command, click.Group):
-        context = click.Context(command)
-        for child in [*command.list_commands(context), *([] if name else ALIASES)]:
-            yield from walk(command.get_command(context, child), f"{name} {child}".strip())
-
-
-COMMANDS = dict(walk(murmura))
-
-
-def unknown_flags(text: str, name: str) -> list[str]:
-    known = {flag for param in COMMANDS[name].params for flag in param.opts + param.secondary_opts}
-    return [
-        f"{name or 'murmura'} has no {flag}"
-        for flag in FLAG.findall(text)
-        if flag not in {"--help", *known}
-    ]
 
 
 def line_faults(line: str) -> list[str]:

@@ -13,7 +13,7 @@ from murmura.node.host.logs import TerminalFormatter
 from murmura.node.monitoring.terminal import _say, end_lines, first_lines
 from murmura.node.run.join_command import JoinCommand
 from murmura.swarm.mode import Progress
-from tests.node.cli.test_hints import COMMANDS, unknown_flags
+from tests.node.cli.flags import COMMANDS, unknown_flags
 
 
 @pytest.fixture

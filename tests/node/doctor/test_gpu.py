@@ -10,9 +10,9 @@ import pytest
 
 from murmura.node.doctor.finding import Finding
 from murmura.node.doctor.gpu import HINT, NOT_FOUND, device_choice, find_gpus, verify_gpus
+from tests.node.doctor.drivers import CUDA, driver
 from tests.node.host.machines import machine_with
 
-CUDA = "__version__ = '2.13.0'\ncuda: Optional[str] = '13.0'\nhip: Optional[str] = None\n"
 ROCM = "__version__ = '2.13.0'\ncuda: Optional[str] = None\nhip: Optional[str] = '6.4'\n"
 CPU = "__version__ = '2.13.0+cpu'\ncuda: Optional[str] = None\nhip: Optional[str] = None\n"
 
@@ -20,14 +20,6 @@ CPU = "__version__ = '2.13.0+cpu'\ncuda: Optional[str] = None\nhip: Optional[str
 @pytest.fixture(autouse=True)
 def _no_gpu(tmp_path, monkeypatch):
     machine_with(tmp_path, monkeypatch)
-
-
-def driver(folder: Path, *models: str) -> Path:
-    for index, model in enumerate(models):
-        (folder / f"0000:0{index}:00.0").mkdir()
-        information = f"Model: \t\t {model}\nIRQ:   \t\t 164\n"
-        (folder / f"0000:0{index}:00.0" / "information").write_text(information)
-    return folder
 
 
 def test_a_machine_without_one_is_fine(tmp_path: Path) -> None:

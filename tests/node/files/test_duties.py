@@ -12,41 +12,19 @@ import trio
 
 from murmura.node.files.sharing import shard_exchange
 from murmura.node.monitoring.disclosure import stop_warning
-from murmura.node.training.building import build_services
-from murmura.node.training.starter import TrainingStarter
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.shards import directory
 from murmura.swarm.data.shards.fingerprints import difference, fingerprints, fingerprints_name
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.hosting.compute import ComputeThread
+from tests.node.collective_runs import play
+from tests.node.files.members import join, served, start
 from tests.node.nodes import invite_of
-from tests.node.security.test_evidence import LIAR, contradiction, listen, until_banned
-from tests.node.test_collective import play
-from tests.node.test_text_travels import write_run
+from tests.node.security.worlds import LIAR, contradiction, listen, until_banned
+from tests.node.text_runs import write_run
 from tests.swarm.data.shards.corpora import listed, new_run, write_corpus, write_tokenizer
 
 HELPER = {"train": False, "host": False}
-
-
-async def start(world, *, paused=True, place="", **flags):
-    node = await world.node(threads=1, nice=0, **flags)
-    node.transfers.data_place = str(place)
-    if paused:
-        node.machine.pausing.pause(None)
-    await world.nursery.start(node.machine.pausing.run)
-    await world.nursery.start(TrainingStarter(node, world.nursery, build_services).run)
-    return node
-
-
-async def join(world, founder, **flags):
-    node = await world.node(join=invite_of(founder), **flags)
-    await node.joining.run_known.wait()
-    return node
-
-
-async def served(node, sha256):
-    while not await node.transfers.given.serves(sha256):  # noqa: ASYNC110 - there is no event
-        await trio.sleep(0.05)
 
 
 @pytest.fixture(scope="module")

@@ -11,10 +11,10 @@ from murmura.node.files.run_files import RunFiles
 from murmura.swarm.data.shards.directory import sha256_of
 from murmura.swarm.files.giving import GivenFiles
 from murmura.swarm.hosting.compute import ComputeThread
-from tests.node.files.test_duties import join, served, start
-from tests.node.run.test_full_disk import eventually
-from tests.node.test_collective import play
-from tests.node.test_huggingface import write_run
+from tests.node.collective_runs import play
+from tests.node.files.members import join, served, start
+from tests.node.pretrained_runs import write_run
+from tests.node.run.checkpointing import eventually
 from tests.swarm.huggingface.folders import make_folder
 
 pytestmark = pytest.mark.slow

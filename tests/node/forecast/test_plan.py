@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
 
 import click
 import pytest
@@ -14,22 +13,9 @@ from murmura.node.forecast.equivalents import in_other_modes
 from murmura.protocols.run import RunSpec, run_from_plain
 from murmura.swarm.collective import host_work
 from tests.node.forecast.plans import plan
+from tests.node.forecast.runs import run_of
 
 UPLOAD = 2.5e6
-TEXT: dict[str, Any] = {"kind": "text", "pattern": "letters", "sha256": "0" * 64}
-
-
-def run_of(mode: str, width: int = 256, **table: Any) -> RunSpec:
-    return run_from_plain(
-        {
-            "name": "letters",
-            "mode": mode,
-            "data": TEXT,
-            "model": {"layers": 6, "width": width},
-            "training": {"batch": 16, "steps": 1000},
-            mode: table,
-        }
-    )
 
 
 def times(run: RunSpec, nodes: int, *, upload_bytes_s: float = UPLOAD) -> float:

@@ -6,7 +6,6 @@ import json
 import subprocess
 import sys
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -19,39 +18,10 @@ from murmura.swarm.collective.timing import scaling
 from murmura.swarm.measuring import Measured
 from murmura.swarm.planning.estimates import MemberSpeed
 from tests.node.forecast.plans import plan
+from tests.node.forecast.runs import SHARED, SPEED, write_run
 from tests.patience import PATIENCE_S
 
-HASH = "0" * 64
-SHARED = '[collective]\nrecipe = "pretraining"\ncodec = "e3m0"\naggregate = "clip"'
 FIXED = '[collective]\nlocal_steps = 10\ncodec = "e3m0"\ngather_floor_s = 0.0'
-SPEED = ("--tokens-per-second", "10k")
-
-
-def write_run(folder: Path, table: str = SHARED, *, mode: str = "collective") -> Path:
-    """Write a run of 8B parameters, with 500 tokens per sample. Neither model nor data exists."""
-    path = folder / "run.toml"
-    path.write_text(f"""\
-name = "large"
-mode = "{mode}"
-[data]
-kind = "examples"
-sha256 = "{HASH}"
-training_sequences = 1000
-training_tokens = 500000
-[model]
-kind = "huggingface"
-sha256 = "{HASH}"
-parameters = 8000000000
-layers = 32
-width = 4096
-vocabulary = 128256
-context = 2048
-[training]
-batch = 64
-tokens = 160000000000
-{table}
-""")
-    return path
 
 
 @pytest.fixture(autouse=True)

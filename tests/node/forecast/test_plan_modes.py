@@ -14,7 +14,7 @@ from murmura.node.create.run_file import create_run_file
 from murmura.node.forecast.equivalents import in_other_modes
 from murmura.node.run.file import read_run_file
 from tests.node.forecast.plans import plan
-from tests.node.forecast.test_plan_elsewhere import SPEED, write_run
+from tests.node.forecast.runs import SPEED, write_run
 
 HOME = 2.5e6
 LAB = 12.5e9

@@ -11,9 +11,9 @@ from murmura.node.cli.entry import run as cli
 from murmura.node.participation.crediting import Crediting, ask_members
 from murmura.node.participation.recording import Recording, history_of
 from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
+from tests.node.collective_runs import finished, play, train, until
 from tests.node.nodes import invite_of
-from tests.node.test_collective import finished, play, train, until
-from tests.node.test_final_model import export, write_run
+from tests.node.short_runs import export, write_run
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio

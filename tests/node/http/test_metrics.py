@@ -13,6 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from murmura.node.http.metrics import Metrics, metric_units
 from murmura.node.modes import MODES
 from tests.node.cli.samples import STATUS
+from tests.node.http.statuses import full_status
 from tests.patience import PATIENCE_S
 
 
@@ -23,22 +24,6 @@ def samples(status: dict[str, Any], accept: str = "") -> dict[tuple[str, tuple[s
         for family in text_string_to_metric_families(body.decode())
         for sample in family.samples
     }
-
-
-def full_status(mode: str) -> dict[str, Any]:
-    """Return a status in which everything that a mode may know is known."""
-    status = copy.deepcopy(STATUS)
-    status["run"]["mode"] = mode
-    supervision = {"up": True, "restarts": 0, "last_error": None}
-    section: dict[str, Any] = {metric.key: 2 for metric in MODES[mode].metrics} | supervision
-    section |= {"in_run": True, "step": 1, "steps": 2, "loss": 0.5, "held_out_loss": 0.5}
-    section |= {"samples_per_second": 1.0, "peers": 3, "resting": False, "waiting_for": None}
-    section |= {"diverged": False}
-    status["services"] = {
-        mode: section,
-        "checkpoints": {"count": 1, "age_seconds": 2.0, "size_bytes": 3} | supervision,
-    }
-    return status
 
 
 def test_figures_of_the_node_and_of_its_mode_are_read_from_the_status() -> None:

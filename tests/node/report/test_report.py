@@ -17,13 +17,13 @@ from murmura.node.cli.entry import run as cli
 from murmura.node.errors import ConfigError
 from murmura.node.forecast.memory import Memory
 from murmura.node.report import random_run
-from murmura.node.report.random_run import Size, fitting_run
+from murmura.node.report.random_run import fitting_run
 from murmura.swarm.learner.task import TextTask
 from tests.node.processes import murmura
+from tests.node.report.sizes import TINY
 
 pytest.importorskip("transformers", reason="the extra `huggingface` is not installed")
 
-TINY = Size(layers=1, width=16, vocabulary=64, context=16, batch=2)
 COMMAND = ["bench", "--report", "--device", "cpu", "--threads", str(torch.get_num_threads())]
 GB = 1 << 30
 

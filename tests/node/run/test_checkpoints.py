@@ -6,73 +6,30 @@ import dataclasses
 import errno
 import os
 import shutil
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeAlias, cast
+from typing import Any
 
 import pytest
-import torch
 import trio
 
 from murmura.node import exit_codes
 from murmura.node.errors import LostError
 from murmura.node.host.config import load
 from murmura.node.run.checkpoints import Checkpoints
-from murmura.protocols.ids import RunID
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.errors import ClosedError
 from murmura.swarm.state import checkpoint_tensors
 from murmura.swarm.state.abandoned import Abandoned, abandoned_checkpoints, scan_abandoned
 from murmura.swarm.state.part import Part
-from tests.patience import PATIENCE_S
-
-RUN = RunID(bytes(32))
-
-
-class Inline:
-    """Does the compute thread's work at once."""
-
-    spare_bytes = 0
-
-    async def run_own(self, fn: Callable[..., Any], *args: Any) -> Any:
-        return fn(*args)
-
-
-COMPUTE = cast("ComputeThread", Inline())
-
-
-def part(version: int) -> Part:
-    tensors = {"step": torch.tensor(version), "w": torch.full((3,), float(version))}
-    return Part("stage/0", version, lambda: (version, tensors), lambda _: None)
-
-
-Offered: TypeAlias = Callable[..., Awaitable[None]]
-
-
-def _is_there(checkpoints: Checkpoints, version: int) -> bool:
-    return bool(checkpoints.status()["version"] == version and not checkpoints.problem)
-
-
-def with_checkpoints(folder: Path, body: Callable[[Checkpoints, Offered], Awaitable[None]]) -> None:
-    """Run `body` beside the service; its second argument offers a version and waits until it was tried to be written."""
-
-    async def main() -> None:
-        config = load({"checkpoint_every_steps": 1}, environ={"HOME": "/"}).config
-        checkpoints = Checkpoints(config, folder, RUN)
-
-        async def offered(version: int, fails: bool = False) -> None:
-            with trio.fail_after(PATIENCE_S):
-                # Offered again and again: while a thread still deletes what is old, an offer is left out.
-                while not (checkpoints.problem if fails else _is_there(checkpoints, version)):
-                    await checkpoints.offer(part(version), COMPUTE)
-                    await trio.sleep(0.005)
-
-        async with trio.open_nursery() as nursery:
-            await nursery.start(checkpoints.run)
-            await body(checkpoints, offered)
-            nursery.cancel_scope.cancel()
-
-    trio.run(main)
+from tests.node.run.checkpointing import (
+    COMPUTE,
+    RUN,
+    Offered,
+    disk_is_full,
+    part,
+    unwritable,
+    with_checkpoints,
+)
 
 
 def test_a_full_disk_is_said_and_the_next_write_that_fits_clears_it(
@@ -214,11 +171,6 @@ def broken(name: str) -> Part:
     return Part(name, 5, snapshot, lambda _: None)
 
 
-def unwritable(name: str) -> Part:
-    tensors = {"w": torch.zeros(2, dtype=torch.complex64)}  # no file has such numbers
-    return Part(name, 5, lambda: (5, tensors), lambda _: None)
-
-
 def leave_with(folder: Path, parts: list[Part], *, time_s: float = 60.0) -> Checkpoints:
     """Write these as a node that leaves, and return what stands."""
 
@@ -274,10 +226,6 @@ def test_parts_that_nothing_has_reached_are_written_last_and_no_loss(tmp_path: P
 
 def paths_in(folder: Path) -> set[Path]:
     return set(folder.rglob("*"))
-
-
-def disk_is_full(*_: Any) -> Any:
-    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 @pytest.mark.parametrize("fails_in", ["_write_safetensors", "to_json"])

@@ -12,7 +12,7 @@ from murmura.node.host.config import load
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.swarm.state import checkpoint_tensors
 from murmura.swarm.state.part import Part, PartFacts
-from tests.node.run.test_checkpoints import COMPUTE, RUN
+from tests.node.run.checkpointing import COMPUTE, RUN
 
 HOURS = 3
 STEP_S = 10

@@ -31,11 +31,11 @@ from murmura.swarm.pipeline.recovery.journal import Journal
 from murmura.swarm.state.abandoned import abandoned_checkpoints, scan_abandoned
 from murmura.swarm.state.best_files import BestPart, scan_best
 from murmura.swarm.state.files import replacing
+from tests.node.collective_runs import finished, play, train, until
 from tests.node.nodes import invite_of
-from tests.node.run.test_checkpoints import COMPUTE, RUN, disk_is_full, part
-from tests.node.test_collective import finished, play, train, until
-from tests.node.test_text_travels import write_run
-from tests.protocols.test_amendments import EMPTY, STRANGER, amended, phase
+from tests.node.run.checkpointing import COMPUTE, RUN, disk_is_full, eventually, part
+from tests.node.text_runs import write_run
+from tests.protocols.chains import EMPTY, STRANGER, amended, phase
 
 USED, NEEDED = "a" * 64, "b" * 64
 
@@ -53,11 +53,6 @@ async def started(world, folder):
     checkpoints = Checkpoints(config, folder, RUN, Room(folder, runs=world.folder))
     await world.nursery.start(checkpoints.run)
     return checkpoints
-
-
-async def eventually(condition):
-    while not condition():  # noqa: ASYNC110 - there is no event
-        await trio.sleep(0.05)
 
 
 def touch(path):

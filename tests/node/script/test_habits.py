@@ -9,19 +9,13 @@ import pytest
 import torch
 from torch import nn
 
-import murmura
 from murmura.node.errors import NodeError
 from murmura.node.script.attach import attach
 from murmura.node.script.join import Swarm
 from murmura.node.script.progress import ProgressLine
 from murmura.swarm.script.thread import GroupStatus
+from tests.node.script.attaching import TOGETHER, alone, make_model, run_of, train
 from tests.node.script.scripts import play
-from tests.node.script.test_attach import TOGETHER, make_model, run_of, train
-
-
-def alone(folder: Path, body: Callable[[Swarm, nn.Module], None]) -> None:
-    model = make_model(1)
-    play(folder, run_of(model, murmura.DiLoCo()), lambda swarm: body(swarm, model))
 
 
 def test_a_cell_that_is_run_twice_changes_nothing_and_closures_step_once(tmp_path: Path) -> None:

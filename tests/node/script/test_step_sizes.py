@@ -15,8 +15,8 @@ from murmura.protocols.step_sizes import (
     step_size_untrusted,
     step_weight,
 )
+from tests.node.script.attaching import run_of
 from tests.node.script.scripts import play
-from tests.node.script.test_attach import run_of
 from tests.patience import PATIENCE_S
 
 NUMBERS = st.one_of(st.integers(-5, 2**64 - 1), st.floats(), st.text(max_size=3), st.none())

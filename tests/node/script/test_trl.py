@@ -10,8 +10,8 @@ import murmura
 from murmura.node.errors import ConfigError
 from murmura.node.script.attachable import trained_by
 from murmura.node.script.optimizer import attached_run
+from tests.node.script.attaching import TOGETHER, make_model, run_of, train
 from tests.node.script.scripts import play
-from tests.node.script.test_attach import TOGETHER, make_model, run_of, train
 
 peft = pytest.importorskip("peft")
 pytestmark = pytest.mark.filterwarnings("ignore")  # the libraries' own

@@ -21,7 +21,7 @@ from murmura.protocols.ids import PeerID
 from murmura.swarm.calls import CALL_FAILURES
 from tests.fakes.signer import SeededSigner
 from tests.node.nodes import RUN_TOML, World, invite_of
-from tests.node.security.test_banning import play
+from tests.node.security.worlds import play
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio

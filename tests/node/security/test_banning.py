@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
@@ -15,20 +14,11 @@ from murmura.swarm.calls import CALL_FAILURES
 from tests import virtual_time
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
-from tests.node.nodes import World, invite_of, open_world
-from tests.patience import PATIENCE_S
+from tests.node.nodes import World, invite_of
+from tests.node.security.worlds import play
 
 pytestmark = pytest.mark.trio
 LIAR = SeededSigner(7).peer_id
-
-
-def play(folder: Path, script: Callable[[World], Awaitable[None]]) -> None:
-    async def main() -> None:
-        with trio.fail_after(PATIENCE_S):
-            async with open_world(folder) as world:
-                await script(world)
-
-    virtual_time.run(main)
 
 
 def test_a_banned_node_is_hung_up_on_and_heard_again_once_pardoned(tmp_path: Path) -> None:

@@ -9,39 +9,18 @@ import pytest
 import trio
 
 from murmura.node.monitoring.status import unhealthy_reasons
-from murmura.node.participation.participation import Participation
 from murmura.node.security import evidence
-from murmura.node.security.evidence import EvidenceService
 from murmura.node.training.building import evidence_of
 from murmura.protocols import bans
-from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.evidence import Contradiction, encode_evidence
 from murmura.protocols.verification.statements import digest, sign
 from tests.fakes.signer import SeededSigner
 from tests.node.nodes import World, invite_of
-from tests.node.security.test_banning import play
+from tests.node.security.worlds import LIAR, contradiction, listen, play, until_banned
 from tests.protocols.verification.group import RUN
-from tests.protocols.verification.test_evidence import JUDGEMENT
+from tests.protocols.verification.judgements import JUDGEMENT
 
 pytestmark = pytest.mark.trio
-LIAR = SeededSigner(77)
-
-
-def contradiction(node: Participation, signer: SeededSigner = LIAR, about: int = 0) -> bytes:
-    run, matter = node.membership.run_id, digest("a matter", about)
-    one, other = (sign(signer, run, matter, digest(said)) for said in ("yes", "no"))
-    return encode_evidence(Contradiction(signer.peer_id, matter, one, other))
-
-
-def listen(world: World, node: Participation) -> EvidenceService:
-    service = evidence_of(node)
-    world.nursery.start_soon(node.machine.services.keep_running, service)
-    return service
-
-
-async def until_banned(node: Participation, liar: PeerID) -> None:
-    while not node.machine.banning.is_banned(liar):  # noqa: ASYNC110 - as a person looks
-        await trio.sleep(0.01)
 
 
 def test_what_one_finds_all_hear_and_newcomers_are_told(tmp_path: Path) -> None:

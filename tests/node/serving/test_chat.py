@@ -4,11 +4,8 @@ from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
-import torch
-from click.testing import CliRunner
 
 from murmura.node.cli.commands.chat import _typed_lines
-from murmura.node.cli.entry import murmura
 from murmura.node.errors import ConfigError, NotRunningError
 from murmura.node.serving.conversation import Conversation
 from murmura.protocols.shown import shown_lines
@@ -18,28 +15,13 @@ from murmura.swarm.huggingface.language_model import renderer_of, template_rende
 from murmura.swarm.inference.model import ContextError
 from murmura.swarm.inference.sampling import Sampling
 from murmura.swarm.inference.source import Source
+from tests.node.serving.commands import cli as cli
 from tests.node.serving.scripted import Scripted
 from tests.swarm.data.legacy.runs import turns_of
 from tests.swarm.export.gguf.exports import tuned
-from tests.swarm.export.test_exports import load
+from tests.swarm.export.models import load
 from tests.swarm.huggingface.families import write_family
 from tests.swarm.huggingface.folders import transformers
-
-
-@pytest.fixture
-def cli(tmp_path):
-    def invoke(*arguments, typed="Hi\n"):
-        own = (
-            "--state-dir",
-            tmp_path / "state",
-            "--runtime-dir",
-            tmp_path,
-            "--threads",
-            torch.get_num_threads(),
-        )
-        return CliRunner().invoke(murmura, list(map(str, (*arguments, *own))), input=typed)
-
-    return invoke
 
 
 def test_a_conversation_with_an_export_equals_transformers(tmp_path, cli):

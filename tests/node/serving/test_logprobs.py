@@ -13,7 +13,7 @@ from murmura.swarm.inference.completion import Completion
 from murmura.swarm.inference.sampling import Sampling
 from murmura.swarm.tokenizers.loading import open_tokenizer
 from tests.node.serving.server import opened, served
-from tests.swarm.export.test_exports import load
+from tests.swarm.export.models import load
 from tests.swarm.huggingface.current import write_current
 from tests.swarm.huggingface.families import write_family, write_tokenizer
 from tests.swarm.huggingface.folders import transformers

@@ -10,9 +10,9 @@ from murmura.swarm.inference.sampling import Sampling
 from tests.node.serving.scripted import Reciter
 from tests.node.serving.server import opened, served
 from tests.swarm.export.gguf.exports import tuned
-from tests.swarm.export.test_saving import update_json
 from tests.swarm.huggingface.families import write_family
 from tests.swarm.huggingface.folders import transformers
+from tests.swarm.huggingface.published import update_json
 
 QUESTION = [{"role": "user", "content": "When?"}]
 TOOLS = [{"type": "function", "function": {"name": "clock", "parameters": {"type": "object"}}}]

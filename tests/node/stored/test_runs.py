@@ -19,7 +19,7 @@ from murmura.node.run.last_run import last_run_of
 from murmura.node.run.membership import resolve
 from murmura.node.stored.catalogue import find_run, handle_of
 from tests.node.nodes import RUN_TOML
-from tests.node.run.test_last_run import FAR, run_file, settings, start
+from tests.node.run.starts import FAR, run_file, settings, start
 
 
 def store(home, name, **flags):

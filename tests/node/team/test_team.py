@@ -26,7 +26,7 @@ from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.invite import invite_from_text
 from tests.node.nodes import invite_of, open_world
 from tests.node.owners import security_table
-from tests.protocols.test_amendments import OWNER, STRANGER
+from tests.protocols.chains import OWNER, STRANGER
 
 SHARED = f'[data]\nkind = "examples"\npattern = "letters"\nsha256 = "{"0" * 64}"\n'
 OWN = '[data]\nkind = "own"\n'

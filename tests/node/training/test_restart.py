@@ -12,10 +12,10 @@ from murmura.node.lifecycle import pausing
 from murmura.node.monitoring.status import unhealthy_reasons
 from murmura.node.training.building import build_services
 from tests import virtual_time
-from tests.node.assembly.test_daemon import Recorder, memory_network
+from tests.node.assembly.stand_ins import Recorder, memory_network
 from tests.node.nodes import make_startup
-from tests.node.run.test_full_disk import eventually
-from tests.node.test_text_travels import write_run
+from tests.node.run.checkpointing import eventually
+from tests.node.text_runs import write_run
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.slow

@@ -8,7 +8,7 @@ from murmura.protocols.averaging.events import StartExchange
 from murmura.protocols.averaging.messages import Have, Result
 from murmura.protocols.core import ContactsFound, PeerDown, Received
 from murmura.protocols.ids import PeerID
-from tests.protocols.averaging.test_averaging import A, B, C, Net
+from tests.protocols.averaging.net import A, B, C, Net
 
 EXCHANGE_S = 20.0
 FLOOR_S = 1.0

@@ -13,7 +13,7 @@ from murmura.protocols.averaging.events import (
 )
 from murmura.protocols.averaging.pair_failures import APART_MAX, FAILURES, KNOWN_MAX, PairFailures
 from murmura.protocols.ids import PeerID
-from tests.protocols.averaging.test_averaging import A, B, C, Net
+from tests.protocols.averaging.net import A, B, C, Net
 
 D = PeerID(b"peer-3")
 

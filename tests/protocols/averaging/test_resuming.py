@@ -20,7 +20,7 @@ from murmura.protocols.averaging.messages import (
 )
 from murmura.protocols.core import PeerDown, Received, Send
 from murmura.protocols.ids import PeerID
-from tests.protocols.averaging.test_averaging import A, B, C, Net
+from tests.protocols.averaging.net import A, B, C, Net
 
 ID = bytes(32)
 OFFER = Offer(1, (0, 1, 2), ())

@@ -6,7 +6,7 @@ from murmura.protocols.collective.lineage import prevailing
 from murmura.protocols.collective.rivals import RETEST_S, Rivals
 from murmura.protocols.collective.scores import shows_more_work
 from murmura.protocols.collective.verdicts import judge
-from tests.protocols.collective.test_verdicts import OWN, at
+from tests.protocols.collective.samples import OWN, at
 from tests.sim.collective.world import peer
 
 STALE, FURTHER = at("s", version=40), at("f", version=300)

@@ -4,16 +4,9 @@ from __future__ import annotations
 
 from murmura.protocols.collective.messages import FragmentStatus, PeerStatus
 from murmura.protocols.collective.verdicts import judge, step_of
+from tests.protocols.collective.samples import OWN, at
 from tests.sim.collective.world import peer
 
-
-def at(*history: str, version: int = 0) -> FragmentStatus:
-    """Return a standing whose lines are named by letters, the newest first."""
-    hashes = tuple(name.encode() * 16 for name in history)
-    return FragmentStatus(version or len(history), hashes, round=0)
-
-
-OWN = peer(5)
 MINE = at("b", "a")
 AHEAD = at("c", "b", "a")
 FORK = at("x", "a")

@@ -9,7 +9,7 @@ from murmura.protocols.moe.result.agreement import STALLED_S, Agreement
 from murmura.protocols.moe.result.deposit import judge_deposit
 from murmura.protocols.moe.result.messages import Report, Setback
 from murmura.protocols.moe.result.setbacks import SeenVersions, Setbacks, flaw_of, warnings_of
-from tests.protocols.moe.test_returning import ME, NEXT, OTHER, SECOND, STALE, offer
+from tests.protocols.moe.samples import ME, NEXT, OTHER, SECOND, STALE, offer
 
 TURN_S = 30.0
 OURS, THEIRS = (bytes([n]) * 32 for n in (1, 2))

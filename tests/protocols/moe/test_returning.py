@@ -29,24 +29,23 @@ from murmura.protocols.moe.generation import changes, next_generation
 from murmura.protocols.moe.messages import Seen, SnapshotOffer
 from murmura.protocols.moe.placement import Placement
 from murmura.protocols.moe.returning import LEAD_MIN, RETURN_S
-from murmura.protocols.moe.uid import ExpertUID, Grid
+from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.moe.view import HostRecord
+from tests.protocols.moe.samples import (
+    FIRST,
+    ME,
+    NEXT,
+    OTHER,
+    RNG,
+    SECOND,
+    STALE,
+    UID,
+    UIDS,
+    offer,
+)
 
-UIDS = list(Grid("ffn0", (2, 1)).uids())
-UID, LATER = UIDS
-ME, OTHER, NEXT = PeerID(b"me"), PeerID(b"other"), PeerID(b"next")
-RNG = random.Random(5)
-FIRST = next_generation(0, RNG)
-SECOND = next_generation(FIRST, RNG)
-STALE = next_generation(SECOND, random.Random(6))
-"""In which OTHER has resumed from an old snapshot."""
 MOVED = next_generation(STALE, random.Random(7))
 """In which NEXT has taken that copy over."""
-
-
-def offer(version: int, *, host: PeerID = ME, generation: int = SECOND) -> SnapshotOffer:
-    root = bytes([version]) * 32
-    return SnapshotOffer(str(UID), generation, version, root, host, bytes(64))
 
 
 def back(

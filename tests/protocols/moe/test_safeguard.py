@@ -20,7 +20,7 @@ from murmura.protocols.moe.placement import Placement
 from murmura.protocols.moe.safeguard import Safeguard
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.moe.view import HostRecord
-from tests.protocols.moe.test_returning import FIRST, ME, NEXT, OTHER, SECOND, STALE, UID, offer
+from tests.protocols.moe.samples import FIRST, ME, NEXT, OTHER, SECOND, STALE, UID, offer
 
 BACKUP = offer(5, host=NEXT)
 

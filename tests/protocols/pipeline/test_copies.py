@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from murmura.node.host.identity import Identity, verify_signature
+from murmura.node.host.identity import verify_signature
 from murmura.protocols.core import Received
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
@@ -28,22 +28,17 @@ from murmura.protocols.pipeline.copies.events import (
 )
 from murmura.protocols.pipeline.copies.messages import (
     Certificate,
-    Copy,
     Inventory,
-    Round,
     decode_copy_message_untrusted,
     encode_copy_message,
 )
 from murmura.protocols.pipeline.copies.pacing import Pacer
 from murmura.protocols.pipeline.settings import PipelineSpec
-from murmura.protocols.pipeline.view import Ballot, Member, Record
+from murmura.protocols.pipeline.view import Member
 from murmura.protocols.schema import encode
+from tests.protocols.pipeline.copies import KEYS, LEADER, ME, OTHER, RECORD, copy_of
 from tests.protocols.pipeline.swarm import SETTINGS
 
-KEYS = [Identity(bytes([number] * 32)) for number in range(3)]
-LEADER, ME, OTHER = (key.peer_id for key in KEYS)
-MEMBERS = tuple(Member(key.peer_id, 1, stage, 0) for stage, key in enumerate(KEYS))
-RECORD = Record(index=9, step=7, lead=LEADER, members=MEMBERS, reduced_at=Ballot(0, LEADER))
 LINK = 2.5e6
 SITUATION = Situation(
     record=RECORD,
@@ -54,10 +49,6 @@ SITUATION = Situation(
     state_bytes=100_000_000,
     link_bytes_per_s=LINK,
 )
-
-
-def copy_of(stage, record=RECORD):
-    return Copy(Round.of(record), stage, "exact", bytes([stage] * 32), 1000)
 
 
 def member(*held):

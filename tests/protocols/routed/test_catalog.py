@@ -4,33 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from murmura.node.host.identity import verify_signature
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
-from murmura.protocols.routed.card import Card, Listing, by_name, expert_name
-from murmura.protocols.routed.catalog import Catalog
+from murmura.protocols.routed.card import Listing, by_name, expert_name
 from murmura.protocols.schema import SchemaError
-from tests.fakes.signer import SeededSigner
-
-RUN = RunID(bytes(32))
-ME, ANN, BOB = map(SeededSigner, range(3))
-
-
-def card(signer, version=1, *, withdrawn=False, run=RUN):
-    sha256 = "" if withdrawn else f"{version:064x}"
-    return Card(author=signer.peer_id, version=version, name="a", sha256=sha256).signed(run, signer)
-
-
-def catalog(*cards, experts_max=4, banned=(), expelled=()):
-    return Catalog(
-        RUN,
-        ME.peer_id,
-        verify_signature,
-        experts_max=experts_max,
-        excludes=banned.__contains__,
-        cards=cards,
-        is_expelled=expelled.__contains__,
-    )
+from tests.protocols.routed.cards import ANN, BOB, ME, card, catalog
 
 
 def test_an_update_replaces_an_expert_only_once_it_is_stored():

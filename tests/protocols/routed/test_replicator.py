@@ -34,7 +34,7 @@ from murmura.protocols.routed.replicator import (
     Replicator,
 )
 from tests.fakes.signer import SeededSigner
-from tests.protocols.routed.test_catalog import ANN, BOB, ME, card, catalog
+from tests.protocols.routed.cards import ANN, BOB, ME, card, catalog
 
 FULL = "the disk is full"
 

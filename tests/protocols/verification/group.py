@@ -113,3 +113,11 @@ class Group:
                 self.raw.append(encode_evidence(evidence))
             case Blame(other, _):
                 self.blamed.add(other)
+
+
+def exchange_until_found(group: Group, rounds: int = 60) -> int:
+    for number in range(1, rounds + 1):
+        group.exchange(number)
+        if group.liars:
+            return number
+    return 0

@@ -19,15 +19,7 @@ from murmura.protocols.verification.messages import Accusation, Verdict
 from murmura.protocols.verification.selection import draw_order, draw_pairs
 from murmura.protocols.verification.statements import digest, sign
 from murmura.protocols.verification.suspensions import FIRST_ROUNDS
-from tests.protocols.verification.group import RUN, Group
-
-
-def exchange_until_found(group: Group, rounds: int = 60) -> int:
-    for number in range(1, rounds + 1):
-        group.exchange(number)
-        if group.liars:
-            return number
-    return 0
+from tests.protocols.verification.group import RUN, Group, exchange_until_found
 
 
 def test_among_the_honest_one_member_checks_one_other() -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 
-import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,27 +11,15 @@ from hypothesis import strategies as st
 from murmura.node.host.identity import verify_signature
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.schema import decode
 from murmura.protocols.verification.evidence import (
     EVIDENCE_BYTES_MAX,
     Evidence,
-    Judgement,
     Vote,
     encode_evidence,
     examine_untrusted,
 )
-from tests.protocols.verification.group import RUN, Group
-from tests.protocols.verification.test_audit import exchange_until_found
-
-
-def a_judgement() -> Judgement:
-    group = Group(5)
-    group.false = {3}
-    exchange_until_found(group)
-    return decode(Judgement, msgpack.unpackb(group.raw[0])["body"])
-
-
-JUDGEMENT = a_judgement()
+from tests.protocols.verification.group import RUN
+from tests.protocols.verification.judgements import JUDGEMENT
 
 
 def refused(evidence: Evidence, *, run: RunID = RUN) -> str:

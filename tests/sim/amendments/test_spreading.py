@@ -3,6 +3,7 @@ from dataclasses import replace
 
 import pytest
 
+from murmura.node.host.identity import verify_signature as verify
 from murmura.protocols.amendments.chain import Chain, Links, Rank
 from murmura.protocols.amendments.follower import (
     Adopt,
@@ -14,7 +15,7 @@ from murmura.protocols.amendments.follower import (
     Prepared,
 )
 from murmura.protocols.core import Blame, ContactsFound, Received
-from tests.protocols.test_amendments import OWNER, RUN, STRANGER, link, phase, verify
+from tests.protocols.chains import OWNER, RUN, STRANGER, link, phase
 from tests.sim.engine.checker import Checker, ViolationError, on
 from tests.sim.engine.faults import Faults
 from tests.sim.engine.peer import SimPeer

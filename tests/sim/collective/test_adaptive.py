@@ -10,11 +10,9 @@ from murmura.protocols.collective.plan import Report, Share, member_name, to_byt
 from murmura.protocols.collective.planner import SPEED_RATIO_MAX
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
-from tests.sim.collective.test_seeds import add, come, cut, heal, kill, miss
+from tests.sim.collective.adaptive import SAMPLES, STEPS, finish, trained
+from tests.sim.collective.events import add, come, cut, heal, kill, miss
 from tests.sim.collective.world import World, peer
-
-STEPS = 1000
-SAMPLES = 8 * STEPS
 
 
 def started(peers, steps=STEPS, exchange_s=0.2):
@@ -22,31 +20,6 @@ def started(peers, steps=STEPS, exchange_s=0.2):
     for number in range(peers):
         world.add(number, founds=number == 0, exchange_s=exchange_s)
     return world
-
-
-def finish(world):
-    """Return when the first peer had the final model, after checking that all get the same."""
-    cores = [node.core for node in world.nodes.values() if node.alive and not node.left]
-    while not any(core.finished for core in cores) and world.now_s < 10 * STEPS:
-        world.run(world.now_s + 1)
-    took_s = world.now_s
-    world.run(took_s + 1000)
-    assert all(core.finished for core in cores)
-    assert (
-        len(
-            {
-                (core.state.fragments[0].lineage_hash, core.planning.assignment.plan)
-                for core in cores
-            }
-        )
-        == 1
-    )
-    assert not any(node.blamed for node in world.nodes.values())
-    return took_s
-
-
-def trained(world):
-    return sorted(position for node in world.nodes.values() for position in node.positions)
 
 
 @pytest.mark.parametrize("steps", [STEPS, 1, 2, 7])

@@ -8,11 +8,10 @@ import pytest
 from murmura.protocols.collective.messages import FragmentStatus, PeerStatus, RoundBegins
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.progress import CHECK_S
-from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.core import Received
-from tests.sim.collective.test_adaptive import finish, trained
-from tests.sim.collective.test_seeds import cut, heal, miss
+from tests.sim.collective.adaptive import finish, restart, seated, trained
+from tests.sim.collective.events import cut, heal, miss
 from tests.sim.collective.world import World, peer
 
 SEATS, PEERS, STEPS = 4, 20, 1600
@@ -24,26 +23,6 @@ def crowded(seed=0, **keys):
     for number in range(PEERS):
         world.add(number, founds=number == 0, exchange_s=0.2)
     return world
-
-
-def seated(world):
-    """Return the numbers of the peers that have a share in the newest plan."""
-    live = {int.from_bytes(who[4:]): node.core for who, node in world.nodes.items() if node.alive}
-    newest = max(
-        (core.planning.assignment.plan for core in live.values()), key=lambda plan: plan.version
-    )
-    return [
-        number
-        for number, core in live.items()
-        if core.planning.assignment.share and core.planning.assignment.plan == newest
-    ]
-
-
-def restart(world, number):
-    node = world.nodes[peer(number)]
-    old = node.core.state.fragments[0]
-    kept = replace(Fragment(old.version, old.hashes), plan=old.plan)
-    return world.add(number, exchange_s=0.2, step=old.version, fragments=[kept], work=node.work)
 
 
 @pytest.mark.parametrize("peers_to_start", [1, PEERS])

@@ -8,9 +8,8 @@ import pytest
 from murmura.protocols.collective.adaptive.seating import UNPROVEN_MAX, vote_for
 from murmura.protocols.collective.plan import member_name, report_of, to_bytes
 from murmura.protocols.collective.settings import CollectiveSpec
-from tests.sim.collective.test_adaptive import finish
-from tests.sim.collective.test_reserve import restart, seated
-from tests.sim.collective.test_seeds import cut, heal, miss
+from tests.sim.collective.adaptive import finish, restart, seated
+from tests.sim.collective.events import cut, heal, miss
 from tests.sim.collective.world import World, peer
 
 SLOW_S, FAST_S = 9.0, 3.0

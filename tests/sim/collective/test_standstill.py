@@ -7,8 +7,7 @@ import pytest
 from murmura.protocols.collective.adaptive.data_wait import STALLED_S
 from murmura.protocols.collective.progress import CHECK_S
 from murmura.protocols.collective.settings import CollectiveSpec
-from tests.sim.collective.test_adaptive import SAMPLES, STEPS, finish, trained
-from tests.sim.collective.test_reserve import restart, seated
+from tests.sim.collective.adaptive import SAMPLES, STEPS, finish, restart, seated, trained
 from tests.sim.collective.world import World, peer
 
 EVERYTHING, NOTHING = range(1 << 40), range(0)

@@ -4,6 +4,7 @@ from dataclasses import replace
 import pytest
 
 from murmura.node.host.identity import Identity
+from murmura.node.host.identity import verify_signature as verify
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.core import ContactsFound, Received, Send
 from murmura.protocols.invite import Invite
@@ -16,7 +17,7 @@ from murmura.protocols.team.announcement import (
     with_run,
 )
 from murmura.protocols.team.member import Enter, Founded, Keep, Member, Question, Reply
-from tests.protocols.test_amendments import OWNER, RUN, STRANGER, verify
+from tests.protocols.chains import OWNER, RUN, STRANGER
 from tests.sim.engine.checker import Checker, ViolationError, on
 from tests.sim.engine.faults import Faults
 from tests.sim.engine.peer import SimPeer

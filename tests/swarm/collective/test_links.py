@@ -11,9 +11,9 @@ from benchmarks.virtual.swarm import Machine, simulate
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.recipe import Cost
 from murmura.swarm.collective.defences.examination import Examination
+from tests.attacks.defended import EARLIER, assert_one_model
 from tests.attacks.small_run import small_run
-from tests.attacks.test_defaults import EARLIER, assert_one_model
-from tests.swarm.collective.test_method_contract import FIRST_ORDER, LEARNED
+from tests.swarm.collective.methods import FIRST_ORDER, LEARNED
 
 pytestmark = pytest.mark.trio
 RESUMING = replace(

@@ -22,20 +22,17 @@ from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote
+from tests.attacks.defended import EARLIER, assert_one_model, attacked
 from tests.attacks.small_run import small_run
-from tests.attacks.test_defaults import EARLIER, assert_one_model, attacked
-from tests.swarm.collective.test_one_byte import ONE_BYTE, SLOWLY_LEARNED
-from tests.swarm.collective.test_replica import born
+from tests.swarm.collective.methods import FIRST_ORDER, LEARNED, ONE_BYTE, SLOWLY_LEARNED
+from tests.swarm.collective.replicas import born
 
 pytestmark = pytest.mark.trio
 Median = load_example("median_method")["Median"]
 load_example("lgreco_method")
 load_example("sparseloco_method")
-LEARNED = 0.8
-"""The loss starts at 2.3."""
 
 
-FIRST_ORDER = ["diloco", "sparseloco", "lion", "median", "lgreco"]
 first_order = pytest.mark.parametrize("run", FIRST_ORDER, indirect=True)
 
 

@@ -15,7 +15,6 @@ from benchmarks.virtual.swarm import Machine, simulate
 from murmura.protocols.collective.one_byte import coefficients, seed_of
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.ids import PeerID
-from murmura.protocols.run import AdamWSpec
 from murmura.protocols.schema import SchemaError
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.averaging.exchange import _hash
@@ -27,17 +26,10 @@ from murmura.swarm.learner.perturbation import Perturbation
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.tensors.wire import bytes_of, to_wire
 from murmura.swarm.whole_model.measure import measure
-from tests.attacks.test_defaults import EARLIER, assert_one_model, attacked
+from tests.attacks.defended import EARLIER, assert_one_model, attacked
+from tests.swarm.collective.methods import ONE_BYTE, SLOWLY_LEARNED
 
 pytestmark = pytest.mark.trio
-ONE_BYTE = replace(
-    EARLIER,
-    training=replace(EARLIER.training, batch=64),
-    optimizer=AdamWSpec(lr=0.06, lr_min=0.03, warmup_steps=0),
-    table=replace(EARLIER.table, method="one_byte"),
-)
-SLOWLY_LEARNED = 1.7
-"""The loss starts at 2.5."""
 ME, SEED = PeerID(b"this peer"), bytes(range(16))
 
 

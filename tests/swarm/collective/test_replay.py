@@ -11,8 +11,8 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.collective import replay
 from murmura.swarm.collective.replica.replica import Replica
-from tests.attacks.test_defaults import EARLIER, assert_one_model
-from tests.swarm.collective.test_replica import born
+from tests.attacks.defended import EARLIER, assert_one_model
+from tests.swarm.collective.replicas import born
 from tests.swarm.resident import treat_as_large
 
 

@@ -6,17 +6,11 @@ import pytest
 import torch
 
 from murmura.protocols.collective.fragments import Schedule
-from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.learner.learner import Learner
-from tests.swarm.collective.test_peer import RUN, TASK
+from tests.swarm.collective.collective_peers import RUN
+from tests.swarm.collective.replicas import SPEC, born
 
-SPEC = RUN.settings(CollectiveSpec)
 SCHEDULE = Schedule(SPEC.fragments, SPEC.local_steps, RUN.training.steps)
-
-
-def born() -> Replica:
-    return Replica(Learner(RUN, TASK, TASK.batches(0, salt=b""), seed=RUN.seed), SPEC)
 
 
 def again(before: Replica, *, settled: bool) -> Replica:

@@ -7,7 +7,7 @@ import trio
 
 from benchmarks.virtual.swarm import Machine, simulate
 from murmura.protocols.collective.recipe import Cost
-from tests.attacks.test_defaults import EARLIER
+from tests.attacks.defended import EARLIER
 
 
 @pytest.mark.trio

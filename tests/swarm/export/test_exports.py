@@ -13,30 +13,14 @@ from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.model_files.folder import files_in
 from tests.swarm.data.corpus.runs import faq, new, write_rows
+from tests.swarm.export.models import TOKENS, load, perturbed
 from tests.swarm.huggingface.families import write_family
 from tests.swarm.huggingface.folders import transformers
-
-TOKENS = torch.arange(5, 25)[None]
-load = transformers.AutoModelForCausalLM.from_pretrained
 
 
 @pytest.fixture
 def data(tmp_path):
     return write_rows(tmp_path / "faq.jsonl", faq(3))
-
-
-@torch.no_grad()
-def perturbed(run, stages=1):
-    """Return changed trainable parameters, and the logits that the run's own stages give with them."""
-    torch.manual_seed(0)
-    parameters, x = {}, TOKENS
-    for stage in range(stages):
-        module = build_stage(run.model, stages, stage, 0)
-        for name, parameter in module.named_parameters():
-            if parameter.requires_grad:
-                parameters[name] = parameter.add_(0.05 * torch.randn_like(parameter)).detach()
-        x = module(x)
-    return parameters, x
 
 
 @pytest.mark.sampled

@@ -10,37 +10,15 @@ import pytest
 import torch
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.export.huggingface.saving import save_folder
-from murmura.swarm.huggingface.network import WHOLE, build
-from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.model_files.folder import read_json
+from tests.swarm.export.saving import export
 from tests.swarm.huggingface.folders import make_folder, transformers
 from tests.swarm.huggingface.published import FAMILIES, make_published, update_json
-from tests.swarm.huggingface.test_network import TOKENS
-from tests.swarm.model_files.test_config import ALIASED, KERNEL
+from tests.swarm.huggingface.runs import TOKENS
+from tests.swarm.model_files.configs import ALIASED, KERNEL
 
 FORMS = [{}, {"rank": 2}, {"rank": 2, "merge": True}]
-
-
-def export(
-    source: Path,
-    path: Path,
-    *,
-    rank: int = 0,
-    merge: bool = False,
-    tied: bool | None = None,
-    step: int = 1,
-) -> torch.Tensor:
-    """Perturb a model in place of training, export it, and return its logits."""
-    spec, _ = describe(source, tied=tied, rank=rank)
-    module = build(spec, WHOLE, 0).eval()
-    trained = {name: p.detach() for name, p in module.named_parameters() if p.requires_grad}
-    generator = torch.Generator().manual_seed(step)
-    for tensor in trained.values():
-        tensor.add_(torch.randn(tensor.shape, generator=generator), alpha=0.01)
-    save_folder(path, spec, trained, {"run": "x", "run_id": "0" * 64, "step": step}, merge=merge)
-    return module.forward(TOKENS)
 
 
 def assert_loads_as(path: Path, logits: torch.Tensor) -> None:

@@ -24,8 +24,8 @@ from murmura.swarm.gossip.differences import DifferenceCodec, Link, Reference
 from murmura.swarm.gossip.forecast import forecast
 from murmura.swarm.gossip.peer import GOSSIP_SERVICE
 from murmura.swarm.tensors.wire import to_wire
-from tests.node.forecast.test_plan import run_of
-from tests.swarm.gossip import test_peer
+from tests.node.forecast.runs import run_of
+from tests.swarm.gossip import gossip_peers
 
 PUSH = Push(epoch=1, sequence=1, part=0, layout=bytes(32), trained=0, averages=0)
 ELEMENTS = 1001
@@ -93,8 +93,8 @@ def test_the_forecast_counts_references_unless_they_are_in_files(width, added):
 
 @pytest.fixture
 def codec(monkeypatch):
-    run = test_peer.RUN
-    monkeypatch.setattr(test_peer, "RUN", replace(run, table=replace(run.table, codec="e3m0")))
+    run = gossip_peers.RUN
+    monkeypatch.setattr(gossip_peers, "RUN", replace(run, table=replace(run.table, codec="e3m0")))
     return DifferenceCodec("e3m0")
 
 
@@ -119,7 +119,7 @@ def test_a_peer_keeps_only_the_last_sound_reference_of_a_neighbour(tmp_path, cod
         assert await scene.verdict(Difference(scene.push(), b"", bytes(8)), broken) == "non-finite"
         assert await announce(scene) == ReferenceHeld(message.name)
 
-    test_peer.play(tmp_path, script, known=False)
+    gossip_peers.play(tmp_path, script, known=False)
 
 
 def test_a_peer_continues_with_differences_after_a_lost_answer(tmp_path, codec):
@@ -141,5 +141,5 @@ def test_a_peer_continues_with_differences_after_a_lost_answer(tmp_path, codec):
         while len(received) < 4:  # noqa: ASYNC110 - in virtual time
             await trio.sleep(0.05)
 
-    test_peer.play(tmp_path, script, known=False)
+    gossip_peers.play(tmp_path, script, known=False)
     assert [each.base for each in received] == [b"", *(each.name for each in received[:-1])]

@@ -9,18 +9,18 @@ from murmura.swarm.calls import Answer, Guard, GuardLimits, Service
 from murmura.swarm.gossip import peer, sending
 from murmura.swarm.gossip.arithmetic import average_, moments
 from murmura.swarm.gossip.table import Table
-from tests.swarm.gossip import test_peer
+from tests.swarm.gossip import gossip_peers
 from tests.swarm.resident import Allocations
 
 
 def test_a_push_may_exceed_the_default_byte_budget(tmp_path, monkeypatch):
     limits = GuardLimits(bytes_per_peer_max=256, bytes_max=1024)
-    monkeypatch.setattr(test_peer, "Guard", lambda: Guard(limits))
+    monkeypatch.setattr(gossip_peers, "Guard", lambda: Guard(limits))
 
     async def script(scene):
         assert await scene.verdict(scene.push(), scene.model()) == "taken"
 
-    test_peer.play(tmp_path, script)
+    gossip_peers.play(tmp_path, script)
 
 
 def test_the_first_push_gets_time_for_its_bytes(tmp_path, monkeypatch):
@@ -39,7 +39,7 @@ def test_the_first_push_gets_time_for_its_bytes(tmp_path, monkeypatch):
         await trio.sleep(7)
         assert scene.peer.core.neighbourhood.current[host.peer_id].sent
 
-    test_peer.play(tmp_path, script, known=False)
+    gossip_peers.play(tmp_path, script, known=False)
 
 
 def test_averaging_allocates_no_vector():

@@ -16,14 +16,9 @@ import trio
 from torch import Tensor
 
 from murmura.node.host.identity import verify_signature
-from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import (
-    AdamWSpec,
-    DigitsSpec,
-    MlpSpec,
     RunSpec,
     StartSpec,
-    TrainingSpec,
     start_digest,
 )
 from murmura.swarm.calls import Guard, Rates
@@ -32,7 +27,6 @@ from murmura.swarm.gossip.info import MODEL
 from murmura.swarm.gossip.mode import GossipMode
 from murmura.swarm.gossip.start import check_start
 from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.resources import Resources, open_resources
@@ -46,20 +40,11 @@ from tests.fakes.host import MemoryNetwork
 from tests.fakes.keeper import NothingKept
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S
+from tests.swarm.gossip.runs import RUN, TASK
 
 pytestmark = pytest.mark.trio
 
 TRAINED = 5
-RUN = RunSpec(
-    name="tiny",
-    mode="gossip",
-    data=DigitsSpec(kind="digits"),
-    model=MlpSpec(kind="mlp", layers=2, width=16),
-    optimizer=AdamWSpec(warmup_steps=2),
-    training=TrainingSpec(batch=8, steps=8, evaluate_every=0),
-    table=GossipSpec(),
-)
-TASK = open_task(RUN)
 
 
 def trained(seed: int = 9) -> Mapping[str, Tensor]:

@@ -20,7 +20,7 @@ from murmura.swarm.hosting.progress import Activity, advance, watch_layers
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 from tests.patience import PATIENCE_S
-from tests.swarm.learner.test_learner import RUN
+from tests.swarm.learner.runs import RUN
 
 X = torch.ones(1, 2)
 

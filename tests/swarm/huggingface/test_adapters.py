@@ -26,7 +26,7 @@ from murmura.swarm.learner.task import open_task
 from tests.node.serving.server import opened
 from tests.swarm.huggingface.families import write_family
 from tests.swarm.huggingface.folders import make_folder, transformers, write_letters
-from tests.swarm.huggingface.test_network import TOKENS, run_with, spec_of
+from tests.swarm.huggingface.runs import TOKENS, run_with, spec_of
 
 ABOUT = {"run": "letters", "run_id": "0" * 64, "step": 40}
 

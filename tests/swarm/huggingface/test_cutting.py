@@ -18,41 +18,10 @@ from murmura.swarm.huggingface.cutting import check_cut
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.models.cut import cut_for, cut_of
-from tests.swarm.huggingface.folders import SIZES, VOCABULARY, make_folder, transformers
+from tests.swarm.huggingface.architectures import ARCHITECTURES, folder_of
+from tests.swarm.huggingface.folders import VOCABULARY, make_folder
 
-ARCHITECTURES = [
-    "llama",
-    "qwen2",
-    "qwen3",
-    "qwen3_moe",
-    "mistral",
-    "mixtral",
-    "ministral",
-    "gemma",
-    "gemma2",
-    "gemma3_text",
-    "olmo2",
-    "phi",
-    "phi3",
-    "smollm3",
-    "gpt2",
-    "gpt_neox",
-    "gpt_oss",
-    "starcoder2",
-    "granite",
-    "glm4",
-    "cohere",
-    "stablelm",
-    "apertus",
-]
 TOKENS = torch.randint(3, VOCABULARY, (2, 17), generator=torch.Generator().manual_seed(0))
-
-
-def folder_of(path: Path, kind: str, **config: Any) -> Path:
-    """Write a config alone."""
-    path.mkdir()
-    transformers.CONFIG_MAPPING[kind](**SIZES | config).save_pretrained(path)
-    return path
 
 
 @pytest.mark.parametrize("kind", ARCHITECTURES)

@@ -13,12 +13,12 @@ from murmura.swarm.huggingface.loading import ModelTooLargeError, Target
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.inference.model import RequestError
 from tests.swarm.data.corpus.runs import new
-from tests.swarm.export.test_exports import perturbed
+from tests.swarm.export.models import perturbed
 from tests.swarm.huggingface.current import write_current
+from tests.swarm.huggingface.gradients import write_data
+from tests.swarm.huggingface.logits import PROMPT, logits_of
 from tests.swarm.huggingface.matrix import CURRENT
-from tests.swarm.huggingface.test_differential import write_data
 
-PROMPT = list(range(10, 50))
 NAMES = [pytest.param(name, marks=() if name == "llama" else pytest.mark.slow) for name in CURRENT]
 
 
@@ -33,11 +33,6 @@ def write_tuned(name, folder):
 @pytest.fixture(scope="module")
 def folders(tmp_path_factory):
     return write_tuned("llama", tmp_path_factory.mktemp("llama"))
-
-
-def logits_of(model):
-    session = model.language_model().open_session()
-    return torch.stack([session.feed(PROMPT), session.feed([7])]).float().cpu()
 
 
 def is_frozen(model):

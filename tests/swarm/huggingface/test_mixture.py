@@ -17,7 +17,7 @@ from murmura.swarm.pipeline.trainer.data import load_dataset
 from tests.swarm.data.corpus.runs import faq, new, write_rows
 from tests.swarm.huggingface.families import write_family
 from tests.swarm.huggingface.folders import LETTER, transformers
-from tests.swarm.huggingface.test_differential import assert_equal, pipeline_gradients
+from tests.swarm.huggingface.gradients import assert_equal, pipeline_gradients
 
 LETTERS = [{"text": f"{number}. {LETTER}"} for number in range(60)]
 SIZE = 120_000

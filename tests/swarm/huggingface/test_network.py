@@ -10,8 +10,6 @@ from typing import Any
 import pytest
 import torch
 
-from murmura.protocols.run import HuggingFaceSpec, RunSpec, TrainingSpec
-from murmura.protocols.run.spec import run_from_plain
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.huggingface.saving import save_folder
 from murmura.swarm.huggingface.network import build_whole
@@ -21,34 +19,9 @@ from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import TextTask, open_task
 from murmura.swarm.model_files.config import open_config
-from tests.swarm.data.legacy.test_tokens import documents
-from tests.swarm.huggingface.folders import VOCABULARY, make_folder, transformers, write_letters
-
-TOKENS = torch.randint(3, VOCABULARY, (2, 24), generator=torch.Generator().manual_seed(0))
-
-
-def run_with(model: Path, letters: Path, *, rank: int = 0, **training: Any) -> RunSpec:
-    spec, _ = describe(model, rank=rank)
-    return RunSpec(
-        name="letters",
-        mode="collective",
-        data=documents(letters),
-        model=dataclasses.replace(spec, context=16),
-        training=TrainingSpec(batch=8, **training),
-        table=run_from_plain(
-            {
-                "name": "x",
-                "mode": "collective",
-                "data": {"kind": "digits"},
-                "model": {"kind": "mlp"},
-            }
-        ).table,
-    )
-
-
-def spec_of(run: RunSpec) -> HuggingFaceSpec:
-    assert isinstance(run.model, HuggingFaceSpec)
-    return run.model
+from tests.swarm.data.legacy.documents import documents
+from tests.swarm.huggingface.folders import make_folder, transformers, write_letters
+from tests.swarm.huggingface.runs import TOKENS, run_with, spec_of
 
 
 @pytest.mark.parametrize("tied", [True, False])

@@ -18,7 +18,7 @@ from murmura.swarm.learner import acceleration, learner
 from murmura.swarm.learner.task import open_task
 from tests.swarm.data.corpus.runs import new
 from tests.swarm.huggingface.families import write_family
-from tests.swarm.huggingface.test_differential import write_data
+from tests.swarm.huggingface.gradients import write_data
 
 ALL = Speedups(fused=True, cpu_bfloat16=True, compile=True)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 import torch
@@ -13,16 +12,7 @@ from murmura.protocols.run import RunSpec, run_from_plain
 from murmura.swarm.data.legacy.sampler import TokenStream
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import Batch, Task, TextTask, open_task
-
-PLAIN: dict[str, Any] = {
-    "name": "digits",
-    "mode": "collective",
-    "data": {"kind": "digits"},
-    "model": {"kind": "mlp", "width": 16},
-    "training": {"batch": 12, "steps": 10},
-    "collective": {},
-}
-RUN = run_from_plain(PLAIN)
+from tests.swarm.learner.runs import PLAIN, RUN
 
 
 class SmallDevice:

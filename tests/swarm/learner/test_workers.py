@@ -23,7 +23,7 @@ from murmura.swarm.learner.workers.opening import open_learner
 from murmura.swarm.learner.workers.shares import Shares
 from tests.node.processes import REPOSITORY
 from tests.patience import PATIENCE_S
-from tests.swarm.learner.test_learner import RUN
+from tests.swarm.learner.runs import RUN
 
 
 @given(st.lists(st.integers(1, 500), max_size=40), st.integers(1, 8))
@@ -99,7 +99,7 @@ def test_three_devices_take_the_steps_of_one(learner_on, batch):
 @pytest.mark.process
 @pytest.mark.parametrize("bits", [0, 16, 4], ids=["full", "lora", "qlora"])
 def test_two_devices_compute_the_gradient_and_validation_loss_of_one(learner_on, tmp_path, bits):
-    from tests.node.test_huggingface import write_run
+    from tests.node.pretrained_runs import write_run
     from tests.swarm.huggingface.folders import make_folder
 
     make_folder(tmp_path / "model", hidden_size=64)

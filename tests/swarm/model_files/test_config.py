@@ -16,10 +16,8 @@ from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.model_files.config import open_config
 from tests.swarm.huggingface.folders import make_folder, transformers
 from tests.swarm.huggingface.published import FAMILIES, make_published, update_json
-from tests.swarm.huggingface.test_network import TOKENS
-
-KERNEL = "untrusted/kernel"
-ALIASED = {"attribute_map": {"note": "_attn_implementation_internal"}, "note": KERNEL}
+from tests.swarm.huggingface.runs import TOKENS
+from tests.swarm.model_files.configs import ALIASED, KERNEL
 
 
 def test_the_kernel_loader_is_not_reached(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

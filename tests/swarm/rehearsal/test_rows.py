@@ -11,10 +11,7 @@ from murmura.swarm.pipeline.planning.timing import load
 from murmura.swarm.pipeline.transfer.shapes import has_length
 from murmura.swarm.rehearsal.layout import Layout
 from murmura.swarm.rehearsal.rows import conversations, rehearsed_rows, turn_at
-
-
-def rehearsing(run, rehearsal):
-    return replace(run, training=replace(run.training, rehearsal=rehearsal))
+from tests.swarm.rehearsal.runs import rehearsing
 
 
 def test_the_conversations_of_stored_runs_never_change():

@@ -22,7 +22,7 @@ from murmura.swarm.rehearsal.rows import rehearsed_rows, turn_at
 from murmura.swarm.rehearsal.variation import varied_examples
 from tests.swarm.data.corpus.runs import faq, new, write_rows
 from tests.swarm.huggingface.current import write_current
-from tests.swarm.rehearsal.test_rows import rehearsing
+from tests.swarm.rehearsal.runs import rehearsing
 
 RANKS = [2, pytest.param(0, marks=pytest.mark.slow)]
 

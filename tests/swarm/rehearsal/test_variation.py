@@ -8,7 +8,7 @@ from murmura.swarm.rehearsal.variation import generic_openings, varied_examples,
 from murmura.swarm.tokenizers.loading import load_tokenizer
 from tests.swarm.data.corpus.runs import faq, new, write_rows
 from tests.swarm.huggingface.families import FAMILIES, write_family
-from tests.swarm.rehearsal.test_rows import rehearsing
+from tests.swarm.rehearsal.runs import rehearsing
 
 POSITIONS = range(60)
 

@@ -28,7 +28,7 @@ from murmura.swarm.state.snapshot import Snapshot, expected_specs
 from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
-from tests.node.run.test_checkpoints import COMPUTE, RUN, with_checkpoints
+from tests.node.run.checkpointing import COMPUTE, RUN, with_checkpoints
 from tests.swarm.resident import grows_less_than, treat_as_large
 
 DONOR, JOINER = SeededSigner(1).peer_id, SeededSigner(2).peer_id

@@ -31,7 +31,7 @@ from tests import virtual_time
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S
-from tests.swarm.pipeline.stage.test_start import new_run, old_run, specs_of, trained, write_old
+from tests.swarm.pipeline.stage.starts import new_run, old_run, specs_of, trained, write_old
 
 pytestmark = pytest.mark.trio
 

@@ -5,6 +5,7 @@ An ordinary node of a verified run that submits and signs false updates. The dae
 
 from __future__ import annotations
 
+import runpy
 import sys
 from collections.abc import Callable
 from typing import Final
@@ -12,7 +13,6 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from murmura.node.cli import main
 from murmura.swarm.collective.replica.replica import Replica
 
 _LOUD: Final = 10.0
@@ -53,4 +53,4 @@ def cheat(habit: str) -> None:
 
 if __name__ == "__main__":
     cheat(sys.argv.pop(1))
-    main()
+    runpy.run_module("murmura", run_name="__main__")

@@ -5,12 +5,12 @@ An ordinary node that negates its stage's results for others' microbatches. The 
 
 from __future__ import annotations
 
+import runpy
 from collections.abc import Callable
 from typing import Any
 
 from torch import Tensor
 
-from murmura.node.cli import main
 from murmura.swarm.pipeline.stage.model import HostedStage
 
 
@@ -30,4 +30,4 @@ def compute_wrongly() -> None:
 
 if __name__ == "__main__":
     compute_wrongly()
-    main()
+    runpy.run_module("murmura", run_name="__main__")

@@ -6,10 +6,10 @@ Its accounting stays consistent, so only the result reveals the bug. The daemon 
 
 from __future__ import annotations
 
+import runpy
 from collections.abc import Callable
 from typing import Any, Final
 
-from murmura.node.cli import main
 from murmura.swarm.pipeline.stage.model import HostedStage
 
 _AFTER_VERSION: Final = 2
@@ -40,4 +40,4 @@ def double_count() -> None:
 
 if __name__ == "__main__":
     double_count()
-    main()
+    runpy.run_module("murmura", run_name="__main__")

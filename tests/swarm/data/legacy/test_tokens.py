@@ -6,23 +6,18 @@ from pathlib import Path
 
 import pytest
 
-from murmura.protocols.run import DocumentsSpec, TextSpec
+from murmura.protocols.run import TextSpec
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.legacy.documents import read_documents
 from murmura.swarm.data.legacy.text import read_text
 from murmura.swarm.data.legacy.tokens import run_tokens
 from murmura.swarm.tokenizers.loading import open_tokenizer
+from tests.swarm.data.legacy.documents import documents
 from tests.swarm.huggingface.folders import LETTER, VOCABULARY, make_folder, write_letters
 
 
 @pytest.fixture(scope="module")
 def model(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return make_folder(tmp_path_factory.mktemp("model"), weights=False)
-
-
-def documents(place: Path) -> DocumentsSpec:
-    found = read_documents(str(place), bytes_max=1 << 24)
-    return DocumentsSpec(kind="documents", pattern=str(place), sha256=found.sha256)
 
 
 def test_tokens_give_the_text_back_with_an_end_behind_each_document(

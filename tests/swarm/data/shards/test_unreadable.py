@@ -17,8 +17,8 @@ from murmura.swarm.data.shards.order import Block, Order, first_shards
 from murmura.swarm.data.shards.store import Sources
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.kinds.opening import open_text
+from tests.node.collective_runs import finished, train, until
 from tests.node.nodes import invite_of, open_world
-from tests.node.test_collective import finished, train, until
 from tests.patience import PATIENCE_S
 from tests.swarm.data.shards.corpora import (
     listed,
@@ -29,7 +29,7 @@ from tests.swarm.data.shards.corpora import (
     write_shard,
     write_tokenizer,
 )
-from tests.swarm.data.shards.test_feed import Members, feeding, one_pass
+from tests.swarm.data.shards.feeds import Members, feeding, one_pass
 
 SHARDS = 6
 UNSAMPLED = {"reader": 1, "sampled": (), "sampled_tokens_per_mb": (), "held_out_shards": 0}

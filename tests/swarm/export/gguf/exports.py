@@ -4,7 +4,7 @@ import torch
 
 from murmura.swarm.export.writing import describe, save_model
 from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.export.test_exports import perturbed
+from tests.swarm.export.models import perturbed
 from tests.swarm.huggingface.families import write_family
 from tests.swarm.huggingface.folders import transformers
 

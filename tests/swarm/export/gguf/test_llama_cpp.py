@@ -1,6 +1,5 @@
 """llama.cpp computes with a GGUF export what `transformers` computes with the safetensors export."""
 
-import json
 import shutil
 import socket
 import subprocess
@@ -14,10 +13,11 @@ import torch
 from benchmarks.llama_cpp import perplexity_ratio
 from tests.patience import PATIENCE_S
 from tests.swarm.export.gguf.exports import export_both, with_splitting, write_mixture
-from tests.swarm.export.test_exports import load
-from tests.swarm.export.test_saving import update_json
+from tests.swarm.export.gguf.merges import with_all_merges
+from tests.swarm.export.models import load
 from tests.swarm.huggingface.families import TEMPLATES, write_family
 from tests.swarm.huggingface.folders import LETTER, transformers
+from tests.swarm.huggingface.published import update_json
 
 httpx = pytest.importorskip("httpx2")
 pytestmark = [
@@ -61,17 +61,6 @@ def llama_server(file):
                 yield lambda path, **body: client.post(path, json=body).raise_for_status().json()
             finally:
                 server.kill()
-
-
-def with_all_merges(base):
-    """Published SentencePiece tokenizers have a merge for every piece; the stand-ins omit some."""
-    from transformers.convert_slow_tokenizer import generate_merges
-
-    data = json.loads((base / "tokenizer.json").read_text())
-    if data["model"]["byte_fallback"]:
-        data["model"]["merges"] = generate_merges(data["model"]["vocab"], None)
-        (base / "tokenizer.json").write_text(json.dumps(data))
-    return base
 
 
 def assert_agreement(file, folder, length=24):

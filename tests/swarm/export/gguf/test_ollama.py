@@ -11,7 +11,7 @@ import pytest
 
 from tests.patience import PATIENCE_S
 from tests.swarm.export.gguf.exports import export_both
-from tests.swarm.export.gguf.test_llama_cpp import with_all_merges
+from tests.swarm.export.gguf.merges import with_all_merges
 from tests.swarm.huggingface.families import write_family
 from tests.swarm.huggingface.folders import transformers
 

@@ -10,10 +10,10 @@ from murmura.swarm.export.gguf.writing import check_gguf, save_gguf
 from murmura.swarm.export.huggingface.trained import TrainedModel
 from tests.swarm.data.corpus.runs import new
 from tests.swarm.export.gguf.exports import export_both, tuned, with_splitting, write_mixture
-from tests.swarm.export.test_exports import TOKENS, load
-from tests.swarm.export.test_saving import update_json
+from tests.swarm.export.models import TOKENS, load
 from tests.swarm.huggingface.families import TEMPLATES, write_family
 from tests.swarm.huggingface.folders import LETTER, transformers
+from tests.swarm.huggingface.published import update_json
 
 gguf = pytest.importorskip("gguf")
 

@@ -11,7 +11,6 @@ import torch
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
-from murmura.protocols.run import RunSpec
 from murmura.swarm.calls import WireTensor
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.reference import parameter_difference
@@ -19,14 +18,10 @@ from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.pipeline.transfer.shapes import as_sent, input_spec, output_spec
 from murmura.swarm.tensors.wire import to_wire
 from tests import virtual_time
-from tests.swarm.pipeline.small_swarm import call_of, open_swarm, small_run
+from tests.swarm.pipeline.small_swarm import call_of, open_swarm
+from tests.swarm.pipeline.transfer.samples import run_with
 
 pytestmark = pytest.mark.trio
-
-
-def run_with(activations: str, **changes: object) -> RunSpec:
-    run = small_run(**changes)
-    return dataclasses.replace(run, table=dataclasses.replace(run.table, activations=activations))
 
 
 async def packed(

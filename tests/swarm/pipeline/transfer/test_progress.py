@@ -11,7 +11,6 @@ import pytest
 import trio
 import trio.testing
 
-from murmura.protocols.pipeline.calls import WorkCall
 from murmura.protocols.pipeline.progress import PROGRESS_SERVICE, ProgressQuery
 from murmura.protocols.replies import Hello
 from murmura.swarm.calls import Answer, Caller, CallTimeoutError, Service
@@ -22,9 +21,7 @@ from murmura.swarm.pipeline.transfer.progress import (
 )
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
-
-TRAINER, MEMBER = SeededSigner(1).peer_id, SeededSigner(2).peer_id
-CALL = WorkCall(kind="forward", step=1, microbatch=2, stage=0, count=False, generation=0, attempt=0)
+from tests.swarm.pipeline.transfer.samples import CALL, MEMBER, TRAINER
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from murmura.swarm.pipeline.transfer.shapes import sent_bytes_max
 from murmura.swarm.tensors.wire import to_wire
 from tests import virtual_time
 from tests.swarm.pipeline.small_swarm import open_swarm, small_run
-from tests.swarm.pipeline.transfer.test_progress import CALL, MEMBER, TRAINER
+from tests.swarm.pipeline.transfer.samples import CALL, MEMBER, TRAINER
 from tests.swarm.tiny import tiny_dataset
 
 STEPS, MICROBATCHES = 3, 4
