@@ -17,13 +17,13 @@ from typing import Any, Final
 import click
 from torch import Tensor
 
-from benchmarks.pipeline.nodes import USUAL, join, start
 from benchmarks.workers import processor
 from murmura.moe.server import Expert, ExpertServer
 from murmura.node.cli import main as murmura
 from murmura.node.control.local import LocalNode
 from murmura.node.demo.scenarios.moe.plan import NODES, make_plan
 from murmura.protocols.moe.messages import Output
+from testkit.processes.pipeline_nodes import USUAL, join, start
 
 MEASURED_S: Final = 120.0
 _FALSE: Final = "false"

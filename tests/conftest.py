@@ -12,6 +12,8 @@ os.environ["MURMURA_NOTICES"] = "off"  # never poll a cloud's metadata service
 os.environ.setdefault("OMP_NUM_THREADS", "1")  # the workers of pytest-xdist already use every core
 os.environ.setdefault("OMP_WAIT_POLICY", "passive")  # where a test asks for more threads
 
+pytest.register_assert_rewrite("testkit")
+
 # An example may be slow on a busy machine, and every run tries the same examples.
 settings.register_profile("murmura", deadline=None, derandomize=True)
 settings.load_profile("murmura")

@@ -3,7 +3,8 @@
 Each variant of the collective mode plays the same scripted rounds in this checkout and in COMMIT,
 in virtual time: a peer joins late, one is killed and one stops, and both return. In the other
 modes, whose exchanges depend on timing, one real daemon trains alone. The final models must have the
-same bits. Prints one JSON object, and exits with 1 if any differ.
+same bits. Prints one JSON object, and exits with 1 if any differ. Each side plays the rounds with its
+own copy of this file, so a change to the rounds changes the result.
 """
 
 import hashlib
@@ -27,18 +28,12 @@ from murmura.node.control.local import LocalNode
 from murmura.node.host.identity import Identity
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.collective.settings import CollectiveSpec
-from tests.node.script import attaching
-from tests.node.script.scripts import play
-from tests.swarm.data.corpus.runs import edited
-
-try:
-    from tests.swarm.bare_modes.runs import setting_of
-    from tests.swarm.bare_modes.volunteer import Volunteer, in_world
-except ModuleNotFoundError:  # this file also runs in COMMIT, which may be from before 0.9
-    from benchmarks.week.runs import setting_of
-    from benchmarks.week.volunteer import Volunteer
-
-    from benchmarks.week.week import in_world
+from testkit.contract.runs import write_run
+from testkit.node.script import attaching
+from testkit.node.script.scripts import play
+from testkit.swarm.data.corpus.runs import edited
+from tests.swarm.bare_modes.runs import setting_of
+from tests.swarm.bare_modes.volunteer import Volunteer, in_world
 
 ROOT = Path(__file__).resolve().parents[1]
 TABLES = {
@@ -126,8 +121,6 @@ def trained_alone(checkout, state_dir):
 
 def write_state_dir(folder, mode):
     """Return a directory with an identity and a run file."""
-    from tests.contract.runs import write_run  # earlier commits lack it
-
     state_dir = folder / mode
     state_dir.mkdir(mode=0o700)
     Identity.create(state_dir / "identity.key")
@@ -144,7 +137,7 @@ def environment_of(checkout):
 
 def results_of(checkout, state_dirs):
     with tempfile.TemporaryDirectory() as folder:
-        command = [*PYTHON, __file__, "--play", folder]
+        command = [*PYTHON, Path(checkout, "tests/same_bits.py"), "--play", folder]
         played = json.loads(subprocess.check_output(command, env=environment_of(checkout)))
     return played | {each.name: trained_alone(checkout, each) for each in state_dirs}
 

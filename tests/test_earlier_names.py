@@ -16,7 +16,7 @@ from murmura.protocols.earlier_names import MOVED, RENAMED, present_name
 from murmura.swarm.mode import RunContext
 from murmura.swarm.state.part import Part
 from murmura.swarm.whole_model.own_model import OwnModel
-from tests.swarm.collective.replicas import born
+from testkit.swarm.collective.replicas import born
 
 RELIED_ON: Final = {
     "moe.script": "experts_run",

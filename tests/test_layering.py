@@ -21,6 +21,8 @@ from tests.kind_questions import PACKAGES, questions_in, questions_in_product
 
 ROOT = Path(__file__).resolve().parent.parent
 
+DEVELOPMENT = ("testkit", "benchmarks", "tests")
+
 MAY_IMPORT = {
     "protocols": {"protocols"},
     "swarm": {"protocols", "swarm"},
@@ -116,9 +118,13 @@ def _modules(*packages: str) -> list[Path]:
     return [path for package in packages for path in sorted((ROOT / package).rglob("*.py"))]
 
 
+def _name_of(path: Path) -> str:
+    return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
+
+
 def test_no_module_imports_an_earlier_name() -> None:
     """A user's own `moe.py` would be imported in its place."""
-    for path in _modules(*PACKAGES, "benchmarks", "examples"):
+    for path in _modules(*PACKAGES, "benchmarks", "examples", "testkit"):
         for module, _ in _imported_names(path):
             assert module.partition(".")[0] not in set(PACKAGES) - {"murmura"}, f"{path}: {module}"
 
@@ -141,7 +147,7 @@ def test_no_arrow_points_back(package: str) -> None:
     for path in _modules(package):
         for name in _imports(path):
             top = name.partition(".")[0]
-            if top in PACKAGES or top in ("tests", "benchmarks"):
+            if top in PACKAGES or top in DEVELOPMENT:
                 assert top in MAY_IMPORT[package], f"{path.relative_to(ROOT)} imports {name}"
 
 
@@ -340,3 +346,21 @@ def test_calls_between_peers_are_declared() -> None:
         if path.parent != ROOT / "swarm/calls":
             bare = re.search(r"caller\.(call|cast|cast_nowait)\(", path.read_text("utf-8"))
             assert not bare, f"{path.relative_to(ROOT)} uses {bare[0]}"
+
+
+def test_tests_and_benchmarks_share_code_only_through_the_test_kit() -> None:
+    """The tests of the benchmarks import their subject."""
+    for package in DEVELOPMENT:
+        for path in _modules(package):
+            allowed = {package, "testkit"}
+            if path.is_relative_to(ROOT / "tests/benchmarks"):
+                allowed.add("benchmarks")
+            imported = {name.partition(".")[0] for name in _imports(path)}
+            assert imported.intersection(DEVELOPMENT) <= allowed, path.relative_to(ROOT)
+
+
+def test_no_test_module_is_imported() -> None:
+    paths = _modules("tests")
+    tests = {_name_of(path) for path in paths if path.name.startswith(("test_", "cases_"))}
+    for path in paths:
+        assert not tests.intersection(_imports(path, tests)), path.relative_to(ROOT)

@@ -4,7 +4,7 @@ import time
 
 import trio
 
-from tests import virtual_time
+from testkit import virtual_time
 
 
 def test_waiting_passes_without_using_as_much_cpu_time():

@@ -18,13 +18,13 @@ from concurrent.futures import ProcessPoolExecutor, as_completed
 from typing import Final, get_args
 
 from benchmarks.byzantine import defaults
-from benchmarks.byzantine.attacks import ATTACKS
 from benchmarks.byzantine.cases import ROUNDS, Defence, Job, Outcome, run
 from benchmarks.byzantine.overhead import overhead
 from benchmarks.byzantine.report import figures
 from benchmarks.byzantine.verified import PROTOCOL_ATTACKS
 from murmura.node.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
+from testkit.attacks.gradients import ATTACKS
 
 LATE: Final = ("sign_flip", "little_is_enough")
 """That begin in the middle of the run, too."""

@@ -9,7 +9,6 @@ from typing import Final, Literal
 import torch
 from torch import Tensor
 
-from benchmarks.byzantine.attacks import ATTACKS, Attack, flipped
 from benchmarks.byzantine.verified import SILENT, VerifiedPeers
 from benchmarks.collective.population import Population
 from murmura.protocols.collective.settings import CollectiveSpec
@@ -26,6 +25,7 @@ from murmura.swarm.averaging.clipping import clipped_mean
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import ClassificationTask, Task, open_task
+from testkit.attacks.gradients import ATTACKS, Attack, flipped
 
 PEERS: Final = 16
 LIARS: Final = 7

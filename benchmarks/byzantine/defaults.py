@@ -15,13 +15,14 @@ from pathlib import Path
 from threading import Lock
 from typing import Any, Final
 
-from benchmarks.byzantine.malicious import ATTACKS
 from benchmarks.byzantine.trial import Outcome, Trial, train
-from benchmarks.own_data.texts import read_texts, write_dataset
 from benchmarks.scaling.baseline import in_threads
-from benchmarks.scaling.runs import SHAKESPEARE, SMALL, new_file, parsed, single
+from benchmarks.scaling.runs import SHAKESPEARE, SMALL, single
 from murmura.node.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
+from testkit.attacks.malicious import ATTACKS
+from testkit.swarm.data.texts import read_texts, write_dataset
+from testkit.virtual.runs import new_file, parsed
 
 BOUNDS: Final = {
     "loss_ratio_to_honest_only": 1.03,

@@ -9,12 +9,12 @@ from dataclasses import dataclass, replace
 import torch
 import trio
 
-from benchmarks.byzantine.malicious import ATTACKS, Attack, Conspiracy
-from benchmarks.virtual.swarm import Machine, Node, Swarm, simulate
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
 from murmura.swarm.collective.defences.base import Defence
 from murmura.swarm.collective.defences.screening import Screening
+from testkit.attacks.malicious import ATTACKS, Attack, Conspiracy
+from testkit.virtual.swarm import Machine, Node, Swarm, simulate
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

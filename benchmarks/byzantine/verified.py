@@ -14,7 +14,6 @@ from typing import Any, Final, Literal
 import torch
 from torch import Tensor
 
-from benchmarks.byzantine.attacks import Attack, flipped
 from murmura.node.host.identity import Identity, verify_signature
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.core import Received, Send
@@ -33,21 +32,13 @@ from murmura.swarm.collective.replica.verified import LocalSteps
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import ClassificationTask
 from murmura.swarm.tensors.wire import bytes_of
+from testkit.attacks.gradients import Attack, FlippedSteps
 
 ACCUSES: Final = "false_accusation"
 COMMITS_TWICE: Final = "two_commitments"
 SILENT: Final = "kept_secrets"
 PROTOCOL_ATTACKS: Final = (ACCUSES, COMMITS_TWICE, SILENT)
 """Those that only a verified round can suffer; kept secrets come with flipped signs."""
-
-
-class FlippedSteps(LocalSteps):
-    """Learns from labels that are not true."""
-
-    def begin(self, base: Base, peer: PeerID) -> None:
-        super().begin(base, peer)
-        assert isinstance(self._task, ClassificationTask)
-        self._batches = flipped(self._batches, self._task.split.classes)
 
 
 @dataclass(slots=True)

@@ -17,9 +17,10 @@ import click
 import torch
 
 from benchmarks.bounds import measured_outside
-from benchmarks.crowd import links, members, recipes
+from benchmarks.crowd import links, recipes
 from benchmarks.workers import processor
 from murmura.swarm.system.calls import usable_cores
+from testkit.virtual import crowd as members
 
 AT_LEAST: Final = {
     "gain_64": 1.15,

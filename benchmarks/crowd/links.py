@@ -22,13 +22,14 @@ from typing import Any, Final
 import torch
 import trio
 
-from benchmarks.scaling.runs import PYTHON_SOURCE, new_file, parsed
-from benchmarks.virtual.swarm import Machine, Node, Swarm, rounds_of, simulate
+from benchmarks.scaling.runs import PYTHON_SOURCE
 from murmura.protocols.collective.recipe import Cost, efficiency
 from murmura.protocols.collective.settings import CollectiveSpec, budget_of
 from murmura.protocols.run import AdamWSpec, RunSpec
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.timing import round_bytes
+from testkit.virtual.runs import new_file, parsed
+from testkit.virtual.swarm import Machine, Node, Swarm, rounds_of, simulate
 
 _MODEL: Final = {"layers": 1, "width": 128, "heads": 2}
 _CONTEXT: Final = 16

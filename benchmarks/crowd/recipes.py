@@ -15,12 +15,13 @@ from typing import Any, Final
 
 from benchmarks.crowd.replicas import final_loss, setup_of
 from benchmarks.scaling.baseline import BY_SAMPLES, Baseline
-from benchmarks.scaling.runs import new_file, parsed, single
+from benchmarks.scaling.runs import single
 from benchmarks.scaling.swarm import VirtualSwarm
 from benchmarks.scaling.trials import Trials
 from murmura.protocols.collective.recipe import best_setup
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.run import RunSpec
+from testkit.virtual.runs import new_file, parsed
 
 _TEXTS: Final = ("_torch_docs.py", "_tensor_docs.py")
 _ROUNDS: Final = 64

@@ -17,13 +17,13 @@ import torch
 
 from benchmarks.generate.answers import TOKENS, Answer, Baseline, through_stages
 from benchmarks.generate.daemons import CLIENT, STAGES, WAIT_S, figure, finished_run, run_file
-from benchmarks.llama_cpp import gguf_perplexity_ratio
 from benchmarks.real_models.models import model_folder
 from murmura.node.control.local import LocalNode
 from murmura.node.results.stages import open_stages
 from murmura.swarm.huggingface.language_model import language_model
 from murmura.swarm.inference.model import LanguageModel
-from tests.processes.links import open_links
+from testkit.llama_cpp import gguf_perplexity_ratio
+from testkit.processes.links import open_links
 
 _PAIRS: Final = 3
 _STREAMS: Final = 4

@@ -10,7 +10,7 @@ from typing import Any, Final, cast
 
 from benchmarks.real_models.nodes import write_run
 from murmura.node.control.local import LocalNode
-from tests.processes.links import Links
+from testkit.processes.links import Links
 
 STAGES: Final = 3
 CLIENT: Final = "client"

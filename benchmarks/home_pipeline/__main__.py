@@ -18,7 +18,7 @@ import click
 from benchmarks.bounds import outside
 from benchmarks.home_pipeline import download, model, quality, scenarios
 from benchmarks.workers import processor
-from tests.processes import homes
+from testkit.processes import homes
 
 AT_LEAST: Final = {"utilization": 0.8, "unequal_efficiency": 0.9}
 AT_MOST: Final = {

@@ -13,9 +13,9 @@ import subprocess
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.pretraining import local_hub
 from murmura.node.control.local import MURMURA, LocalNode
 from murmura.swarm.huggingface.hub import download
+from testkit.fakes import local_hub
 
 _MODEL: Final = "HuggingFaceTB/SmolLM2-135M-Instruct"
 _SHARDS: Final = 17

@@ -20,7 +20,7 @@ from benchmarks.home_pipeline.model import STAGES, UPLOAD_MBIT_S
 from benchmarks.loopback import USUAL, state_dir
 from murmura.node.control.local import LocalNode
 from murmura.node.errors import NodeError
-from tests.processes.homes import PORT, ROUTERS, Homes, open_homes
+from testkit.processes.homes import PORT, ROUTERS, Homes, open_homes
 
 _HOMES: Final = tuple(ROUTERS)[:STAGES]
 _ROUND_TRIP_MS: Final = 50

@@ -14,12 +14,14 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.methods import crowd, fine_tuning, one_byte
+from benchmarks.methods import fine_tuning, one_byte
 from benchmarks.methods.comparison import QUICK, THOROUGH, Comparison
 from benchmarks.methods.journal import Journal
-from benchmarks.scaling.runs import SHAKESPEARE, SMALL, new_file, parsed
+from benchmarks.scaling.runs import SHAKESPEARE, SMALL
 from murmura.node.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
+from testkit.virtual import churn as crowd
+from testkit.virtual.runs import new_file, parsed
 
 _DEFAULT_PARTS: Final = ("comparison", "one_byte")
 _PARTS: Final = (*_DEFAULT_PARTS, "fine_tuning", "crowd")

@@ -8,7 +8,8 @@ from typing import Any, Final
 
 from benchmarks.methods.comparison import METHODS
 from benchmarks.methods.trial import Tuning, train
-from benchmarks.scaling.runs import lora_file, parsed
+from benchmarks.scaling.runs import lora_file
+from testkit.virtual.runs import parsed
 
 _PEERS: Final = 4
 

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import torch
 
-from benchmarks.scaling.runs import edited, parsed
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.ids import PeerID
@@ -18,6 +17,7 @@ from murmura.swarm.collective.assembly import choose_parts
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
+from testkit.virtual.runs import edited, parsed
 
 
 def peak_memory(run_file: str) -> dict[str, float]:

@@ -11,8 +11,9 @@ from typing import Any, Final
 from safetensors.numpy import load_file
 
 from benchmarks.methods.memory import peak_memory
-from benchmarks.scaling.runs import SMALL, edited, new_file
+from benchmarks.scaling.runs import SMALL
 from murmura.node.control.local import LocalNode
+from testkit.virtual.runs import edited, new_file
 
 _FLAGS: Final = ("--device", "cpu", "--threads", "1", "--nice", "0", "--notices", "off")
 _TIMEOUT_S: Final = 600.0

@@ -11,11 +11,11 @@ from unittest import mock
 import torch
 import trio
 
-from benchmarks.methods.plugins import load_example
-from benchmarks.virtual.swarm import Machine, Swarm, simulate
 from murmura.protocols.collective import planner, recipe
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.run import RunSpec
+from testkit.swarm.example_methods import load_example
+from testkit.virtual.swarm import Machine, Swarm, simulate
 
 PEERS: Final = 8
 PLUGINS: Final = ("sparseloco", "lgreco")

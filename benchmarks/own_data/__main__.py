@@ -14,7 +14,7 @@ from typing import Any, Final
 import torch
 
 from benchmarks.own_data.daemons import train
-from benchmarks.own_data.texts import Text, read_texts, score, write_dataset
+from testkit.swarm.data.texts import Text, read_texts, score, write_dataset
 
 _RATIO_TO_POOLED_MAX: Final = 1.05
 

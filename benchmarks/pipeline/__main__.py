@@ -26,11 +26,11 @@ from typing import Any, Final
 import click
 
 from benchmarks.pipeline import distant, killed, slowed
-from benchmarks.pipeline.nodes import RUN, counted_in, counted_per_second, start, write_run
 from benchmarks.pipeline.runs import repeated
 from benchmarks.pipeline.traffic import SETTINGS, measured
 from benchmarks.pipeline.widths import measured as widths_measured
 from benchmarks.workers import Worker, processor
+from testkit.processes.pipeline_nodes import RUN, counted_in, counted_per_second, start, write_run
 
 BOUNDS: Final = {128: 0.88, 256: 0.90, 512: 0.92}
 """The minimum throughput relative to one process, by width."""

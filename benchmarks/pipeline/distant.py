@@ -1,6 +1,6 @@
 """The cost of latency: three home nodes train with increasing round-trip times between them.
 
-The nodes run in the network namespaces of `tests.processes.homes`. A round trip crosses two delayed links twice.
+The nodes run in the network namespaces of `testkit.processes.homes`. A round trip crosses two delayed links twice.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.pipeline.nodes import counted_per_second, step_in
 from murmura.node.control.local import MURMURA, LocalNode
-from tests.processes.homes import PORT, ROUTERS, open_homes
+from testkit.processes.homes import PORT, ROUTERS, open_homes
+from testkit.processes.pipeline_nodes import counted_per_second, step_in
 
 ROUND_TRIPS_MS: Final = (0, 50, 100, 200)
 SHARE_MIN: Final = 0.7

@@ -13,12 +13,12 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.pipeline.nodes import USUAL, join, start, step_in
 from murmura.node.control.local import LocalNode
 from murmura.node.demo.scenarios.pipeline.accounts import Accounts, audit
 from murmura.node.host.limits import usage_of
 from murmura.swarm.pipeline.recovery.journal import read_journal
 from murmura.swarm.system.calls import usable_cores
+from testkit.processes.pipeline_nodes import USUAL, join, start, step_in
 
 STAGES: Final = 3
 REPLICAS: Final = 2

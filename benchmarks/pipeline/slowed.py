@@ -12,9 +12,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.pipeline.nodes import start, step_in, write_run
 from benchmarks.pipeline.slowed_node import SLOWER
 from murmura.node.control.local import LocalNode
+from testkit.processes.pipeline_nodes import start, step_in, write_run
 
 STAGES: Final = 3
 REPLICAS: Final = 2

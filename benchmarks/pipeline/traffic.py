@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.pipeline.nodes import start, step_in, write_run
+from testkit.processes.pipeline_nodes import start, step_in, write_run
 
 STAGES: Final = 3
 STEPS: Final = 100

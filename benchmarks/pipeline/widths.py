@@ -11,8 +11,15 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.pipeline.nodes import RUN, USUAL, counted_in, counted_per_second, start, write_run
 from murmura.node.control.local import LocalNode
+from testkit.processes.pipeline_nodes import (
+    RUN,
+    USUAL,
+    counted_in,
+    counted_per_second,
+    start,
+    write_run,
+)
 
 MEASURED_S: Final = {256: 30.0, 512: 30.0, 1024: 45.0, 2048: 120.0}
 """By width."""

@@ -21,9 +21,9 @@ import torch
 from benchmarks.bounds import outside
 from benchmarks.pretraining import daemons, recipe
 from benchmarks.pretraining.corpus import write_shards
-from benchmarks.pretraining.local_hub import published_hashes
 from benchmarks.workers import processor
 from murmura.swarm.huggingface.hub import download, is_hub_name
+from testkit.fakes.local_hub import published_hashes
 
 AT_LEAST: Final = {"recipe_speedup": 1.5}
 AT_MOST: Final = {

@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from benchmarks.pretraining import local_hub
 from benchmarks.pretraining.steps import STEPS, Step, read_steps, tokens_repeated, wait_share
 from benchmarks.utilization.records import RECORDS, SAMPLE_S
 from murmura.node.control.local import MURMURA, LocalNode
+from testkit.fakes import local_hub
 
 _TRACED: Final = (sys.executable, "-m", "benchmarks.pretraining.traced")
 _TOKENS_PER_S: Final = 50_000

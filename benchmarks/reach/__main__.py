@@ -25,7 +25,7 @@ from benchmarks.reach.killed import measure_kills
 from benchmarks.reach.many import measure_many
 from benchmarks.reach.pairs import PAIRS, measure_pairs
 from benchmarks.workers import processor
-from tests.processes.homes import missing
+from testkit.processes.homes import missing
 
 PARTS: Final[Mapping[str, Callable[[], dict[str, Any]]]] = {
     "pairs": measure_pairs,

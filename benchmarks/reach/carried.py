@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from benchmarks.reach.nodes import HELPS, nodes_at_home
 from benchmarks.workers import Worker, cpu_seconds_of, family_of
-from tests.processes.homes import PORT
+from testkit.processes.homes import PORT
 
 BYTES: Final = 100_000_000
 TIMES: Final = 3

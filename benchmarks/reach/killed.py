@@ -9,7 +9,7 @@ from benchmarks.reach.nodes import HELPS, Nodes, nodes_at_home
 from murmura.node.demo.scenarios.pipeline.accounts import audit
 from murmura.node.demo.scenarios.pipeline.plan import MICROBATCHES, STAGES
 from murmura.swarm.pipeline.recovery.journal import read_journal
-from tests.processes.homes import PUBLIC, ROUTERS
+from testkit.processes.homes import PUBLIC, ROUTERS
 
 KILLS: Final = 4
 KILL_EVERY_S: Final = 30.0

@@ -6,7 +6,7 @@ import time
 from typing import Any, Final
 
 from benchmarks.reach.nodes import HELPS, Nodes, nodes_at_home
-from tests.processes.homes import PUBLIC, ROUTERS, Router
+from testkit.processes.homes import PUBLIC, ROUTERS, Router
 
 HOMES: Final = 6
 UPLOAD_MBIT_S: Final = 80.0

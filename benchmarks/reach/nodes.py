@@ -13,8 +13,8 @@ from typing import Final
 from murmura.node.control.local import MURMURA, LocalNode
 from murmura.node.demo.scenarios.pipeline.plan import make_plan
 from murmura.node.errors import NodeError
-from tests.patience import PATIENCE_S
-from tests.processes.homes import PORT, Homes, Router, open_homes
+from testkit.patience import PATIENCE_S
+from testkit.processes.homes import PORT, Homes, Router, open_homes
 
 DELAY_MS: Final = 20
 """In each direction of each home's link."""

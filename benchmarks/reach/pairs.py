@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from benchmarks.reach.nodes import nodes_at_home
-from tests.processes.homes import PORT, ROUTERS, Router
+from testkit.processes.homes import PORT, ROUTERS, Router
 
 MEASURED_S: Final = 60.0
 """About 60 steps."""

@@ -9,19 +9,12 @@ from typing import Any, Final
 
 from benchmarks.scaling.baseline import BY_SAMPLES, Baseline, in_threads, length_to_reach
 from benchmarks.scaling.daemons import time_daemons
-from benchmarks.scaling.runs import (
-    LARGER,
-    SMALL,
-    earlier_defaults,
-    edited,
-    lora_file,
-    new_file,
-    parsed,
-)
+from benchmarks.scaling.runs import LARGER, SMALL, earlier_defaults, lora_file
 from benchmarks.scaling.swarm import Outcome
 from benchmarks.scaling.trials import Trials
 from murmura.protocols.collective.recipe import Cost
 from murmura.swarm.collective.timing import link_seconds
+from testkit.virtual.runs import edited, new_file, parsed
 
 _UPLOAD_BYTES_S: Final = 20e6 / 8
 _LATENCY_S: Final = 0.05

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import re
 import sysconfig
-import tomllib
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from murmura.node.create.choices import Choices
-from murmura.node.create.run_file import create_run_file
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.protocols.run import AdamWSpec, RunSpec, run_from_plain
+from murmura.protocols.run import AdamWSpec, RunSpec
+from testkit.virtual.runs import new_file
 
 SHAKESPEARE: Final = Path(__file__).resolve().parents[3] / "shared/data/shakespeare.txt"
 PYTHON_SOURCE: Final = Path(sysconfig.get_path("stdlib"), "[a-h]*.py")
@@ -22,30 +19,12 @@ _LORA_MODEL: Final = "distilbert/distilgpt2"
 _LORA_TOKENS: Final = 384 * 32
 
 
-def new_file(data: Path, keys: dict[str, int], **choices: Any) -> str:
-    """Return what `murmura new` writes, with a fixed model size and a larger evaluation."""
-    text = create_run_file(str(data.absolute()), Choices(name="scaling", **choices), lambda _: None)
-    return edited(text, **keys)
-
-
 def lora_file(data: Path) -> str:
     """Return the file of a short LoRA run. Downloads its base model."""
     from murmura.swarm.huggingface.hub import download
 
     choices = {"model": str(download(_LORA_MODEL)), "rank": 16, "context": 32}
     return new_file(data, {"evaluation_samples": 64}, tokens=_LORA_TOKENS, **choices)
-
-
-def edited(text: str, **keys: float) -> str:
-    for key, value in keys.items():
-        text, found = re.subn(rf"(?m)^{key} = .*$", f"{key} = {value}", text)
-        if found != 1:
-            raise ValueError(f"the run file has no key {key}: is the text too short?")
-    return text
-
-
-def parsed(text: str) -> RunSpec:
-    return run_from_plain(tomllib.loads(text))
 
 
 def single(run: RunSpec, *, batch: int, lr: float, length: float) -> RunSpec:

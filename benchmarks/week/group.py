@@ -11,11 +11,11 @@ from typing import Final, Literal, get_args
 import trio
 
 from benchmarks.week.findings import Findings
-from benchmarks.week.kinds import Kind, Run
-from benchmarks.week.world.node import Node
-from benchmarks.week.world.relay import Relay
-from benchmarks.week.world.world import World
 from murmura.protocols.founding import ADMISSION
+from testkit.world.kinds import Kind, Run
+from testkit.world.node import Node
+from testkit.world.relay import Relay
+from testkit.world.world import World
 
 Setup = Literal["team", "job", "relay", "guests"]
 """Members follow a queue, exit with an export, connect through a relay, or need to be admitted."""

@@ -11,7 +11,7 @@ from typing import Final
 
 from benchmarks.week.events.table import EVENTS
 from benchmarks.week.group import SETUPS, Setup
-from benchmarks.week.kinds import KINDS
+from testkit.world.kinds import KINDS
 
 MODES: Final = tuple(dict.fromkeys(kind.mode for kind in KINDS.values()))
 

@@ -16,11 +16,11 @@ from benchmarks.week.events.scene import InapplicableError, Scene
 from benchmarks.week.events.table import EVENTS
 from benchmarks.week.findings import Findings
 from benchmarks.week.group import Group
-from benchmarks.week.kinds import KINDS
 from benchmarks.week.plans import Pair, Plan
-from benchmarks.week.world.node import Node
-from benchmarks.week.world.world import STDERR, World, play
 from murmura.node.stored.runs import stored_runs
+from testkit.world.kinds import KINDS
+from testkit.world.node import Node
+from testkit.world.world import STDERR, World, play
 
 log = logging.getLogger(__name__)
 

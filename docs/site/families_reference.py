@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from tests.swarm.huggingface.matrix import CURRENT, ENCODERS, NO_PIPELINE
+from testkit.swarm.huggingface.matrix import CURRENT, ENCODERS, NO_PIPELINE
 
 
 def page() -> Iterator[str]:

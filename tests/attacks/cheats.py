@@ -9,8 +9,6 @@ from typing import Any, Final
 
 import trio
 
-from benchmarks.byzantine.attacks import Attack
-from benchmarks.byzantine.verified import FlippedSteps
 from murmura.protocols.averaging.calls import ChunkCall
 from murmura.protocols.averaging.events import StartExchange
 from murmura.protocols.averaging.messages import Have
@@ -29,8 +27,9 @@ from murmura.swarm.averaging.exchange import Exchange, _hash, digest_of
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
 from murmura.swarm.verification.kept import Kept
 from murmura.swarm.verification.verifier import Verifier
+from testkit.attacks.gradients import Attack, FlippedSteps
+from testkit.fakes.signer import SeededSigner
 from tests.attacks.swarm import RUN, SPEC, TASK, Kind
-from tests.fakes.signer import SeededSigner
 
 HONEST: Final = tuple(SeededSigner(seed).peer_id for seed in range(4))
 """Whom liars want to harm; the others are their friends."""

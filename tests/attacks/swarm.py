@@ -38,10 +38,10 @@ from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.resources import open_resources
 from murmura.swarm.verification.verifier import Verifier
-from tests import virtual_time
-from tests.fakes.host import MemoryNetwork
-from tests.fakes.signer import SeededSigner
-from tests.patience import PATIENCE_S
+from testkit import virtual_time
+from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.signer import SeededSigner
+from testkit.patience import PATIENCE_S
 
 SPEC = CollectiveSpec(
     local_steps=3, outer_rate=0.7, outer_momentum=0.5, aggregate="clip", peers_to_start=3

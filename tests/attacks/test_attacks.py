@@ -9,15 +9,15 @@ from typing import Any
 
 import pytest
 
-from benchmarks.byzantine.attacks import (
+from murmura.protocols.collective.plan import member_name
+from murmura.protocols.ids import PeerID
+from testkit.attacks.gradients import (
     Delayed,
     RandomDirection,
     inner_product,
     little_is_enough,
     sign_flip,
 )
-from murmura.protocols.collective.plan import member_name
-from murmura.protocols.ids import PeerID
 from tests.attacks import cheats
 from tests.attacks.cheats import HONEST, hands_in
 from tests.attacks.swarm import RUN, Kind, Node, Swarm, play

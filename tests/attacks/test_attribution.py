@@ -7,12 +7,12 @@ from types import SimpleNamespace
 import pytest
 import torch
 
-from benchmarks.crowd.members import attributed, credited
-from benchmarks.virtual.swarm import Machine, simulate
 from murmura.protocols.collective.scores import Scale
 from murmura.protocols.collective.trust import Trust
 from murmura.swarm.collective.defences.examination import Examination
-from tests.attacks.small_run import small_run
+from testkit.attacks.small_run import small_run
+from testkit.virtual.crowd import attributed, credited
+from testkit.virtual.swarm import Machine, simulate
 from tests.sim.collective.world import peer
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]

@@ -8,12 +8,12 @@ import pytest
 import torch
 import trio
 
-from benchmarks.byzantine.malicious import Attack, Conspiracy, noise, scaled
-from benchmarks.scaling.runs import new_file, parsed
-from benchmarks.virtual.swarm import Machine, simulate
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.recipe import Cost
-from tests.attacks.small_run import write_text
+from testkit.attacks.malicious import Attack, Conspiracy, noise, scaled
+from testkit.attacks.small_run import write_text
+from testkit.virtual.runs import new_file, parsed
+from testkit.virtual.swarm import Machine, simulate
 
 ROUNDS = 25
 SLOW, FAST = Cost(0.5), Cost(0.005)

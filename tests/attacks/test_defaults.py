@@ -5,14 +5,14 @@ from dataclasses import replace
 import pytest
 import trio
 
-from benchmarks.byzantine.malicious import ATTACKS, Attack, noise, scaled
-from benchmarks.virtual.swarm import Machine, simulate
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.run import AdamWSpec, DigitsSpec
 from murmura.swarm.collective.defences.base import Defence
 from murmura.swarm.collective.defences.screening import VOTES_SERVICE
-from tests.attacks.defended import EARLIER, assert_one_model, attacked
-from tests.attacks.small_run import small_run, write_text
+from testkit.attacks.defended import EARLIER, assert_one_model, attacked
+from testkit.attacks.malicious import ATTACKS, Attack, noise, scaled
+from testkit.attacks.small_run import small_run, write_text
+from testkit.virtual.swarm import Machine, simulate
 
 pytestmark = pytest.mark.trio
 

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks.virtual.swarm import Machine, simulate
 from murmura.protocols.collective.adaptive.seating import PROOF_ROUNDS
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.collective.speed_tests import Speed
 from murmura.swarm.collective.speeds import SEATS_SERVICE
-from tests.attacks.small_run import small_run
+from testkit.attacks.small_run import small_run
+from testkit.virtual.swarm import Machine, simulate
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
 

@@ -7,7 +7,6 @@ from typing import get_args
 import pytest
 import torch
 
-from benchmarks.byzantine.attacks import ATTACKS, DELAY, LOUD, Delayed, flipped
 from benchmarks.byzantine.cases import (
     ATTACKED_FROM,
     LIARS,
@@ -21,6 +20,7 @@ from benchmarks.byzantine.cases import (
 from benchmarks.byzantine.report import figures
 from benchmarks.byzantine.verified import SILENT
 from murmura.swarm.learner.task import Batch
+from testkit.attacks.gradients import ATTACKS, DELAY, LOUD, Delayed, flipped
 
 
 def vectors(count: int, *, seed: int) -> list[torch.Tensor]:

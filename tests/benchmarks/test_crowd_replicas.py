@@ -6,9 +6,10 @@ import pytest
 import torch
 
 from benchmarks.crowd.replicas import final_loss, setup_of
-from benchmarks.scaling.runs import PYTHON_SOURCE, new_file, parsed
+from benchmarks.scaling.runs import PYTHON_SOURCE
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
+from testkit.virtual.runs import new_file, parsed
 
 
 def test_one_round_gives_the_mean_of_separate_learners():

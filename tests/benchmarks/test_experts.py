@@ -6,7 +6,7 @@ from peft import LoraConfig, get_peft_model
 from transformers import AutoModelForCausalLM
 
 from benchmarks.experts.texts import PROMPT, ROW, row_losses
-from tests.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.families import write_family
 
 
 @pytest.mark.slow

@@ -14,8 +14,8 @@ from benchmarks.finetune.data import copy_rows
 from benchmarks.real_models.nodes import write_run
 from murmura.node.run.file import read_run_file
 from murmura.swarm.data.corpus.order import sample_at
-from tests.node.processes import REPOSITORY
-from tests.swarm.huggingface.families import write_family
+from testkit.node.processes import REPOSITORY
+from testkit.swarm.huggingface.families import write_family
 
 
 @pytest.fixture

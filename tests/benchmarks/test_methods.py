@@ -11,7 +11,7 @@ from benchmarks.methods.comparison import METHODS, QUICK, THOROUGH, Comparison, 
 from benchmarks.methods.journal import Journal
 from benchmarks.methods.plot import plot
 from benchmarks.methods.trial import Outcome
-from tests.attacks.small_run import small_run
+from testkit.attacks.small_run import small_run
 
 
 def outcome_at(length):

@@ -1,4 +1,4 @@
-"""The verdict of `benchmarks.multi_device`. `tests/processes/test_ranks.py` runs its parts."""
+"""The verdict of `benchmarks.multi_device`. `tests/benchmarks/test_ranks.py` runs its parts."""
 
 import math
 

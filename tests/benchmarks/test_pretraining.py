@@ -1,11 +1,11 @@
-"""The figures of `benchmarks.pretraining`. tests/processes/test_shards.py runs its daemons."""
+"""The figures of `benchmarks.pretraining`. tests/benchmarks/test_shards.py runs its daemons."""
 
 import random
 
 import pytest
 
 from benchmarks.pretraining.steps import Step, tokens_repeated, wait_share
-from tests.journeys.steps import WORDS
+from testkit.journeys.steps import WORDS
 
 
 def test_repeats_are_counted_and_the_first_wait_is_not():

@@ -6,11 +6,11 @@ import random
 import pytest
 
 from benchmarks.scaling.baseline import length_to_reach
-from benchmarks.scaling.runs import new_file, parsed
 from benchmarks.scaling.swarm import VirtualSwarm
 from murmura.protocols.collective.recipe import Cost
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
+from testkit.virtual.runs import new_file, parsed
 
 
 @pytest.mark.parametrize("length", [0.1, 0.5, 0.7, 1.5])

@@ -11,11 +11,11 @@ import pytest
 
 from benchmarks.week.events.table import EVENTS
 from benchmarks.week.group import SETUPS
-from benchmarks.week.kinds import KINDS
 from benchmarks.week.plans import plan_of
 from murmura.node.cli.entry import murmura
 from murmura.node.modes import MODES
-from tests.node.processes import REPOSITORY
+from testkit.node.processes import REPOSITORY
+from testkit.world.kinds import KINDS
 
 DEFAULT_PLANS = [plan_of(seed) for seed in range(1000, 1100)]
 LEAVES_RUNS_UNCHANGED = {

@@ -5,10 +5,10 @@ import pytest
 from murmura.node.export.destination import exported_run
 from murmura.node.modes import MODES
 from murmura.node.run.file import read_run_file
-from tests.contract.members import Member
-from tests.contract.runs import write_run
-from tests.node.processes import daemons
-from tests.patience import PATIENCE_S
+from testkit.contract.members import Member
+from testkit.contract.runs import write_run
+from testkit.node.processes import daemons
+from testkit.patience import PATIENCE_S
 
 pytestmark = pytest.mark.process
 

@@ -16,12 +16,12 @@ from murmura.node.modes import MODES
 from murmura.node.run.file import read_run_file
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.run.traits import Feature
-from tests.contract.launcher import DEVICE_FAULT, DIVERGENCE, FULL_DISK, SLOW_STEPS
-from tests.contract.members import Member
-from tests.contract.runs import write_run
-from tests.node.processes import daemons
-from tests.node.short_runs import EXPORT_KEYS
-from tests.patience import PATIENCE_S
+from testkit.contract.launcher import DEVICE_FAULT, DIVERGENCE, FULL_DISK, SLOW_STEPS
+from testkit.contract.members import Member
+from testkit.contract.runs import write_run
+from testkit.node.processes import daemons
+from testkit.node.short_runs import EXPORT_KEYS
+from testkit.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.process, pytest.mark.guard]
 

@@ -13,8 +13,8 @@ from typing import Final
 import pytest
 
 from murmura.node.host.config import KEYS, env_name
+from testkit.patience import PATIENCE_S
 from tests.kind_questions import PACKAGES
-from tests.patience import PATIENCE_S
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 DOCKERFILE: Final = ROOT / "deploy" / "Dockerfile"

@@ -17,7 +17,7 @@ from murmura.node.host.config import KEYS, NodeConfig, env_name, load
 from murmura.node.host.http_address import parse_address
 from murmura.node.http.access import HEALTH
 from murmura.node.monitoring.liveness import TASK_S_MAX
-from tests.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S
 
 yaml = pytest.importorskip("yaml")
 

@@ -7,8 +7,8 @@ import time
 import pytest
 
 from murmura.node.host.config import NodeConfig
-from tests.node.processes import REPOSITORY
-from tests.patience import PATIENCE_S
+from testkit.node.processes import REPOSITORY
+from testkit.patience import PATIENCE_S
 
 AGENT = plistlib.loads((REPOSITORY / "deploy/launchd/org.murmura.node.plist").read_bytes())
 

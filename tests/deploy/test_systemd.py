@@ -16,7 +16,7 @@ from murmura.node.cli.commands.run import command
 from murmura.node.host.config import NodeConfig
 from murmura.node.monitoring.heartbeat import MEASURE_EVERY_S
 from murmura.node.user_service.definitions import systemd_unit
-from tests.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S
 
 UNITS: Final = Path(__file__).resolve().parents[2] / "deploy" / "systemd"
 SYSTEM: Final = UNITS / "murmura.service"

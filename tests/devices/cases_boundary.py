@@ -9,8 +9,8 @@ from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.pipeline.transfer.shapes import output_spec
+from testkit.swarm.pipeline.transfer.samples import run_with
 from tests.devices.card import NAME
-from tests.swarm.pipeline.transfer.samples import run_with
 
 
 @pytest.mark.parametrize(("kind", "error"), [("bfloat16", 0.01), ("int8", 0.02), ("int4", 0.15)])

@@ -18,8 +18,8 @@ from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.hosting.progress import Activity, watch_layers
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
+from testkit.swarm.learner.runs import RUN
 from tests.devices.card import CARD, NAME, SETTING
-from tests.swarm.learner.runs import RUN
 
 
 def test_the_simulation_has_the_rules_of_a_gpu(card):

@@ -10,10 +10,10 @@ import trio
 
 from murmura.moe.layer import RemoteMixtureOfExperts
 from murmura.protocols.moe.messages import Backward, Stepped
+from testkit.moe.huggingface.team import error_of, plain_run, play
+from testkit.moe.nodes import GRID, PATIENT, SGD, WIDTH, expert_of, in_thread, nodes, until_known
+from testkit.moe.requests import FORWARD, UID, ask, refused, rows
 from tests.devices.card import NAME
-from tests.moe.huggingface.team import error_of, plain_run, play
-from tests.moe.nodes import GRID, PATIENT, SGD, WIDTH, expert_of, in_thread, nodes, until_known
-from tests.moe.requests import FORWARD, UID, ask, refused, rows
 
 
 async def host_on(node, device, uid=UID):

@@ -4,9 +4,9 @@ from murmura.protocols.run import ByteTransformerSpec
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.staged_inference import decoder
+from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.staged_inference.decoding import TOKENS, check
 from tests.devices.card import NAME
-from tests.swarm.huggingface.families import write_family
-from tests.swarm.staged_inference.decoding import TOKENS, check
 
 
 def test_the_byte_transformer_with_the_copy_on_the_host(card, monkeypatch):

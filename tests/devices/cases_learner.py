@@ -12,9 +12,9 @@ from murmura.node.run.file import read_run_file
 from murmura.swarm.hosting.speedups import Speedups
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
+from testkit.node.pretrained_runs import write_run
+from testkit.swarm.huggingface.folders import make_folder
 from tests.devices.card import NAME
-from tests.node.pretrained_runs import write_run
-from tests.swarm.huggingface.folders import make_folder
 
 
 @pytest.fixture(

@@ -10,13 +10,13 @@ import torch
 import murmura
 from murmura.node.script.attach import attach
 from murmura.swarm.learner.sample import Turns
-from tests.contract import runs as contract_runs
+from testkit.contract import runs as contract_runs
+from testkit.node.collective_runs import play, train, until
+from testkit.node.script import scripts
+from testkit.node.script.attaching import make_model, run_of
 from tests.devices.card import CARD, SETTING
 from tests.devices.nodes import train_on
 from tests.devices.runs import TABLES, write_run
-from tests.node.collective_runs import play, train, until
-from tests.node.script import scripts
-from tests.node.script.attaching import make_model, run_of
 
 
 @pytest.fixture(autouse=True)

@@ -10,11 +10,11 @@ from murmura.swarm.hosting import memory
 from murmura.swarm.learner import microbatches
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.pipeline.stage.model import open_stage
+from testkit.node.collective_runs import play, train, until
+from testkit.node.host.machines import machine_with
 from tests.devices.card import NAME
 from tests.devices.learners import byte_run, learner_of
 from tests.devices.runs import TABLES, write_run
-from tests.node.collective_runs import play, train, until
-from tests.node.host.machines import machine_with
 
 
 @pytest.fixture(autouse=True)

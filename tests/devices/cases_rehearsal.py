@@ -10,9 +10,9 @@ from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.trainer.data import load_dataset
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.huggingface.folders import make_folder
 from tests.devices.card import NAME
-from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.huggingface.folders import make_folder
 
 
 @pytest.mark.parametrize("rank", [0, pytest.param(2, marks=pytest.mark.slow)])

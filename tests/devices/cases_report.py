@@ -9,8 +9,8 @@ from murmura.node.host.config import NodeConfig
 from murmura.node.report import random_run
 from murmura.node.report.figures import table
 from murmura.node.report.measure import measure
+from testkit.node.report.sizes import TINY
 from tests.devices.card import SETTING
-from tests.node.report.sizes import TINY
 
 
 @pytest.fixture

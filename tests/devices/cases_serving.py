@@ -12,11 +12,11 @@ from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface import weights
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
+from testkit.swarm.data.corpus.runs import new
+from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.gradients import write_data
+from testkit.swarm.huggingface.logits import logits_of
 from tests.devices.card import NAME, SETTING
-from tests.swarm.data.corpus.runs import new
-from tests.swarm.huggingface.families import write_family
-from tests.swarm.huggingface.gradients import write_data
-from tests.swarm.huggingface.logits import logits_of
 
 pytestmark = pytest.mark.slow
 

@@ -18,11 +18,11 @@ from murmura.swarm.huggingface.loss import example_losses
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.models import footprint
+from testkit.node.pretrained_runs import write_run
+from testkit.swarm.huggingface.folders import make_folder
+from testkit.swarm.learner.runs import RUN
 from tests.devices.card import CARD, NAME
 from tests.devices.learners import learner_of
-from tests.node.pretrained_runs import write_run
-from tests.swarm.huggingface.folders import make_folder
-from tests.swarm.learner.runs import RUN
 
 LAYERS = 2
 SHARED_PROMPT = [([3, 4, 5, 6, 7, 8, 9], 5), ([3, 4, 5, 11, 12], 4), ([3, 4, 5, 6, 14, 2], 5)]

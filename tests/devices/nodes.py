@@ -5,9 +5,9 @@ from __future__ import annotations
 import trio
 from safetensors.torch import load_file
 
+from testkit.node.collective_runs import play, train
+from testkit.node.nodes import invite_of
 from tests.devices.card import NAME
-from tests.node.collective_runs import play, train
-from tests.node.nodes import invite_of
 
 
 def train_on(run_file, *devices):

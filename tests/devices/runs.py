@@ -10,8 +10,8 @@ from pathlib import Path
 
 from murmura.node.errors import NodeError
 from murmura.swarm.data.legacy.text import read_text
-from tests.node.processes import Daemon
-from tests.patience import PATIENCE_S
+from testkit.node.processes import Daemon
+from testkit.patience import PATIENCE_S
 
 TABLES = {
     "collective": "local_steps = 1\npeers_to_start = {peers}\ngather_ceiling_s = 60.0",

@@ -11,10 +11,10 @@ import torch
 from safetensors.torch import load_file
 
 from murmura.node.doctor.gpu import verify_gpus
+from testkit.node.doctor.drivers import CUDA, driver
+from testkit.node.processes import REPOSITORY, daemons
+from testkit.patience import PATIENCE_S
 from tests.devices.runs import TABLES, start, until, write_run
-from tests.node.doctor.drivers import CUDA, driver
-from tests.node.processes import REPOSITORY, daemons
-from tests.patience import PATIENCE_S
 
 
 @pytest.mark.slow

@@ -3,7 +3,7 @@
 import runpy
 from types import SimpleNamespace
 
-from tests.node.processes import REPOSITORY
+from testkit.node.processes import REPOSITORY
 
 
 def example(name):

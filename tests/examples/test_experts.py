@@ -7,8 +7,8 @@ import torch
 import torch.nn.functional as F
 
 from murmura.swarm.expert_library.merging import merge_nearest
+from testkit.swarm.expert_library.library import Members, rows_of
 from tests.examples.loading import example
-from tests.swarm.expert_library.library import Members, rows_of
 
 pytestmark = pytest.mark.slow
 

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks.byzantine.malicious import Attack, noise
-from benchmarks.methods.plugins import load_example
 from murmura.protocols.run.optimizer import SgdSpec
-from tests.attacks.defended import EARLIER, assert_one_model, attacked
+from testkit.attacks.defended import EARLIER, assert_one_model, attacked
+from testkit.attacks.malicious import Attack, noise
+from testkit.swarm.example_methods import load_example
 
 pytestmark = pytest.mark.trio
 for name in ("feddip", "fish", "flag", "savic"):

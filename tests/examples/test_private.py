@@ -12,11 +12,11 @@ import pytest
 import torch
 from transformers import AutoModelForCausalLM, AutoTokenizer, GPT2Config
 
+from testkit.node.processes import REPOSITORY, environment
+from testkit.patience import PATIENCE_S
+from testkit.swarm.huggingface.families import write_tokenizer
 from tests.examples.loading import example
 from tests.examples.rounds import accuracy, five_peers, loss_of
-from tests.node.processes import REPOSITORY, environment
-from tests.patience import PATIENCE_S
-from tests.swarm.huggingface.families import write_tokenizer
 
 pytestmark = [
     pytest.mark.slow,

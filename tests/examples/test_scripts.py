@@ -12,10 +12,10 @@ import pytest
 import torch
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
+from testkit.node.processes import REPOSITORY, environment
+from testkit.patience import PATIENCE_S
 from tests.examples.loading import example
 from tests.examples.rounds import TRAIN, accuracy, five_peers, plain_steps
-from tests.node.processes import REPOSITORY, environment
-from tests.patience import PATIENCE_S
 
 
 @functools.cache

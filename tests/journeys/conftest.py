@@ -8,8 +8,8 @@ import venv
 
 import pytest
 
+from testkit.node.processes import REPOSITORY
 from tests.journeys.machine import Machine
-from tests.node.processes import REPOSITORY
 
 
 @pytest.fixture(scope="session")

@@ -3,8 +3,8 @@
 import random
 import tomllib
 
-from tests.swarm.data.shards.corpora import write_shard
-from tests.swarm.huggingface.folders import LETTER
+from testkit.swarm.data.shards.corpora import write_shard
+from testkit.swarm.huggingface.folders import LETTER
 
 SHARDS = 24
 

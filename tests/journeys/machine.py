@@ -11,7 +11,7 @@ import threading
 import time
 from contextlib import suppress
 
-from tests.journeys.pages import INVITE
+from testkit.journeys.pages import INVITE
 
 LOOPBACK = "/ip4/127.0.0.1/tcp/0"
 TIMEOUT_S = 600.0

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from benchmarks.own_data.texts import score
-from tests.journeys.pages import commands
-from tests.journeys.steps import finish, stop, write_letters
+from testkit.journeys.pages import commands
+from testkit.journeys.steps import finish, stop, write_letters
+from testkit.swarm.data.texts import score
 
 pytestmark = pytest.mark.process
 

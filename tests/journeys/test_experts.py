@@ -5,8 +5,8 @@ import re
 import openai
 import pytest
 
-from tests.journeys.pages import commands
-from tests.journeys.steps import stop, write_chat_model
+from testkit.journeys.pages import commands
+from testkit.journeys.steps import stop, write_chat_model
 
 pytestmark = [pytest.mark.process, pytest.mark.journey]
 

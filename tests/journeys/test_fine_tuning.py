@@ -4,9 +4,9 @@ import re
 
 import pytest
 
-from tests.journeys.pages import commands
-from tests.journeys.steps import edit_run_file, finish, stop, write_chat_model, write_faq
-from tests.validation import answer_loss
+from testkit.journeys.pages import commands
+from testkit.journeys.steps import edit_run_file, finish, stop, write_chat_model, write_faq
+from testkit.validation import answer_loss
 
 pytestmark = pytest.mark.process
 

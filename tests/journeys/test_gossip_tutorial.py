@@ -4,9 +4,9 @@ import re
 
 import pytest
 
-from tests.journeys.pages import commands
-from tests.journeys.steps import finish, stop, write_letters
-from tests.validation import byte_model_loss
+from testkit.journeys.pages import commands
+from testkit.journeys.steps import finish, stop, write_letters
+from testkit.validation import byte_model_loss
 
 pytestmark = pytest.mark.process
 

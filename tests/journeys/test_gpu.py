@@ -8,9 +8,8 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from tests.journeys.machine import LOOPBACK
-from tests.journeys.pages import commands
-from tests.journeys.steps import (
+from testkit.journeys.pages import commands
+from testkit.journeys.steps import (
     edit_run_file,
     finish,
     stop,
@@ -18,6 +17,7 @@ from tests.journeys.steps import (
     write_letters,
     write_model,
 )
+from tests.journeys.machine import LOOPBACK
 
 pytestmark = pytest.mark.process
 

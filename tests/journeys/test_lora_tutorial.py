@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.journeys.pages import blocks, commands
-from tests.journeys.steps import edit_run_file, finish, stop, watch, write_letters, write_model
-from tests.validation import transformers_loss
+from testkit.journeys.pages import blocks, commands
+from testkit.journeys.steps import edit_run_file, finish, stop, watch, write_letters, write_model
+from testkit.validation import transformers_loss
 
 pytestmark = pytest.mark.process
 

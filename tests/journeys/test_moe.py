@@ -5,10 +5,10 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
+from testkit.journeys.pages import commands
+from testkit.journeys.steps import MODEL, finish, stop
+from testkit.swarm.data.shards.corpora import write_tokenizer
 from tests.journeys.corpus import transformers_loss, write_corpus
-from tests.journeys.pages import commands
-from tests.journeys.steps import MODEL, finish, stop
-from tests.swarm.data.shards.corpora import write_tokenizer
 
 pytestmark = pytest.mark.process
 

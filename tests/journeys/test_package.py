@@ -9,7 +9,7 @@ import zipfile
 import pytest
 
 import murmura
-from tests.node.processes import REPOSITORY
+from testkit.node.processes import REPOSITORY
 from tests.stable_names import recorded
 
 pytestmark = [pytest.mark.process, pytest.mark.journey]

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from tests.journeys.pages import blocks, commands
-from tests.journeys.steps import edit_run_file, stop, write_chat_model
+from testkit.journeys.pages import blocks, commands
+from testkit.journeys.steps import edit_run_file, stop, write_chat_model
 
 pytestmark = [pytest.mark.process, pytest.mark.journey]
 

@@ -5,10 +5,10 @@ import shutil
 
 import pytest
 
-from benchmarks.pretraining import local_hub
-from tests.journeys.pages import blocks, commands
-from tests.journeys.steps import edit_run_file, stop
-from tests.swarm.huggingface.families import write_family
+from testkit.fakes import local_hub
+from testkit.journeys.pages import blocks, commands
+from testkit.journeys.steps import edit_run_file, stop
+from testkit.swarm.huggingface.families import write_family
 
 pytestmark = pytest.mark.process
 

@@ -6,9 +6,9 @@ import re
 import pytest
 
 from murmura.node import exit_codes
-from tests.fakes.writable_hub import REPO, TOKEN, open_hub
-from tests.journeys.pages import commands
-from tests.validation import byte_model_loss
+from testkit.fakes.writable_hub import REPO, TOKEN, open_hub
+from testkit.journeys.pages import commands
+from testkit.validation import byte_model_loss
 
 pytestmark = [pytest.mark.process, pytest.mark.journey]
 

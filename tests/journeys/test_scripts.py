@@ -4,9 +4,9 @@ import re
 
 import pytest
 
+from testkit.journeys.pages import commands
+from testkit.journeys.steps import write_letters, write_model
 from tests.journeys.machine import LOOPBACK, TIMEOUT_S
-from tests.journeys.pages import commands
-from tests.journeys.steps import write_letters, write_model
 
 pytestmark = pytest.mark.process
 

@@ -5,8 +5,8 @@ import re
 
 import pytest
 
-from tests.journeys.pages import commands
-from tests.journeys.steps import stop, write_letters
+from testkit.journeys.pages import commands
+from testkit.journeys.steps import stop, write_letters
 
 pytestmark = pytest.mark.process
 

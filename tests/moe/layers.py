@@ -6,7 +6,7 @@ import torch
 from torch import Tensor
 
 from murmura.moe.layer import RemoteMixtureOfExperts
-from tests.moe.nodes import GRID, WIDTH, Node, until_known
+from testkit.moe.nodes import GRID, WIDTH, Node, until_known
 
 UIDS = list(GRID.uids())
 

@@ -13,9 +13,8 @@ from torch import Tensor, nn
 from murmura.moe.competition import Competition, Contest, Responses
 from murmura.moe.gate import expert_scores
 from murmura.moe.layer import RemoteMixtureOfExperts
-from tests import virtual_time
-from tests.moe.layers import UIDS, layer_of, rows, spread
-from tests.moe.nodes import (
+from testkit import virtual_time
+from testkit.moe.nodes import (
     GRID,
     SGD,
     WIDTH,
@@ -25,6 +24,7 @@ from tests.moe.nodes import (
     nodes,
     until_known,
 )
+from tests.moe.layers import UIDS, layer_of, rows, spread
 
 PLACES = torch.tensor([uid.place for uid in UIDS])
 

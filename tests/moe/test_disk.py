@@ -11,15 +11,15 @@ import torch
 import trio
 from torch import Tensor
 
-from benchmarks.week.disk import Disks
 from murmura.moe import disk
 from murmura.moe.disk import HOSTS
 from murmura.protocols.moe import returning
 from murmura.protocols.moe.generation import changes
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.swarm.state.checkpoint import FOLDER
-from tests import virtual_time
-from tests.moe.keepers import UIDS, Keeping, keepers, spread, train, until
+from testkit import virtual_time
+from testkit.moe.keepers import UIDS, Keeping, keepers, spread, train, until
+from testkit.world.disk import Disks
 
 pytestmark = pytest.mark.trio
 

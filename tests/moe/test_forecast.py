@@ -12,7 +12,7 @@ from murmura.moe.model import build_feed_forward, build_remote
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.run.optimizer import AdamWSpec, MuonSpec, OptimizerSpec, SgdSpec
 from murmura.swarm.hosting.module import HostedModule
-from tests.moe.keepers import MODEL, SPEC, SPEC_OF_RUN, UIDS
+from testkit.moe.keepers import MODEL, SPEC, SPEC_OF_RUN, UIDS
 
 
 @pytest.mark.parametrize(

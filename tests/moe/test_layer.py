@@ -14,9 +14,8 @@ from murmura.protocols.moe.messages import Output, encode_message
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.swarm.calls import Answer, Incoming
 from murmura.swarm.tensors.wire import from_wire, to_wire
-from tests import virtual_time
-from tests.moe.layers import UIDS, layer_of, rows, spread
-from tests.moe.nodes import (
+from testkit import virtual_time
+from testkit.moe.nodes import (
     GRID,
     WIDTH,
     expert_of,
@@ -25,7 +24,8 @@ from tests.moe.nodes import (
     nodes,
     until_known,
 )
-from tests.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S
+from tests.moe.layers import UIDS, layer_of, rows, spread
 
 pytestmark = pytest.mark.trio
 

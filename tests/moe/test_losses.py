@@ -8,8 +8,8 @@ import trio
 from murmura.moe.losses import Losses
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.swarm.state.abandoned import abandoned_checkpoints, scan_abandoned
-from tests.moe.keepers import CONFIG, UIDS
-from tests.node.run.checkpointing import COMPUTE, RUN, part, unwritable
+from testkit.moe.keepers import CONFIG, UIDS
+from testkit.node.run.checkpointing import COMPUTE, RUN, part, unwritable
 
 
 @pytest.mark.parametrize("failing", [0, 1])

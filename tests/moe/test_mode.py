@@ -16,8 +16,8 @@ from murmura.swarm.calls import Guard
 from murmura.swarm.calls.rates import UNLIMITED
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
-from tests.fakes.signer import SeededSigner
-from tests.moe.keepers import MODEL, SPEC, SPEC_OF_RUN
+from testkit.fakes.signer import SeededSigner
+from testkit.moe.keepers import MODEL, SPEC, SPEC_OF_RUN
 
 
 def new_mode() -> MoeMode:

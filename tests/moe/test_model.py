@@ -17,7 +17,7 @@ from murmura.moe.model import (
 )
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec
-from tests.moe.nodes import PATIENT, SGD, in_thread, nodes, until_known
+from testkit.moe.nodes import PATIENT, SGD, in_thread, nodes, until_known
 
 pytestmark = pytest.mark.trio
 MODEL = ByteTransformerSpec(layers=2, width=8, heads=2, context=8)

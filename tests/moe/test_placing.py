@@ -23,10 +23,10 @@ from murmura.protocols.moe.messages import (
 )
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.swarm.calls import CallError
-from tests import virtual_time
-from tests.moe.keepers import SPEC, UIDS, Keeping, ask, keepers, spread, train, until
-from tests.moe.nodes import RUN, until_known
-from tests.patience import PATIENCE_S
+from testkit import virtual_time
+from testkit.moe.keepers import SPEC, UIDS, Keeping, ask, keepers, spread, train, until
+from testkit.moe.nodes import RUN, until_known
+from testkit.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
 
@@ -267,7 +267,7 @@ def test_who_gives_way_to_a_better_host_record_keeps_what_the_expert_knows_now()
 
 def test_two_hosts_with_many_backups_due_leave_streams_for_fetching_them(monkeypatch) -> None:
     grid = Grid("ffn0", (40,))
-    monkeypatch.setattr("tests.moe.keepers.GRID", grid)
+    monkeypatch.setattr("testkit.moe.keepers.GRID", grid)
     monkeypatch.setattr("murmura.protocols.moe.placement.fraction", lambda uid: 1.0)
     spec = replace(SPEC, grid=grid.sizes, nodes_to_start=2, snapshot_every_s=3600.0)
 

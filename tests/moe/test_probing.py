@@ -21,8 +21,8 @@ from murmura.protocols.moe.messages import (
 )
 from murmura.swarm.calls import Answer, Incoming, Refusal
 from murmura.swarm.calls.endpoints import Endpoint
-from tests import virtual_time
-from tests.moe.keepers import Keeping, keepers, until
+from testkit import virtual_time
+from testkit.moe.keepers import Keeping, keepers, until
 
 pytestmark = pytest.mark.trio
 

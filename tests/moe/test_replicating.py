@@ -16,10 +16,10 @@ from murmura.protocols.moe.messages import EXPERT_SERVICE, Average, ReplicaWante
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.swarm.calls import CallError, Refusal
 from murmura.swarm.tensors.wire import to_wire
-from tests import virtual_time
-from tests.moe.keepers import SPEC, UIDS, WIDTH, Keeping, keepers, spread, train, until
-from tests.moe.nodes import in_thread
-from tests.patience import PATIENCE_S
+from testkit import virtual_time
+from testkit.moe.keepers import SPEC, UIDS, WIDTH, Keeping, keepers, spread, train, until
+from testkit.moe.nodes import in_thread
+from testkit.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
 REPLICATED = replace(SPEC, replicas=1, replicas_average_s=0.2)

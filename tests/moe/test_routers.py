@@ -19,8 +19,8 @@ from murmura.protocols.run import (
     run_from_canonical_bytes_untrusted,
     run_from_plain,
 )
-from tests.node import short_runs as final
-from tests.node.collective_runs import finished, play, until
+from testkit.node import short_runs as final
+from testkit.node.collective_runs import finished, play, until
 
 TABLE = final.TABLES["moe"]
 

@@ -15,8 +15,8 @@ from murmura.protocols.moe.messages import (
     Stepped,
 )
 from murmura.protocols.moe.uid import ExpertUID
-from tests.moe.nodes import GRID, RUN, SGD, WIDTH, expert_of, nodes
-from tests.moe.requests import FORWARD, UID, ask, refused, rows
+from testkit.moe.nodes import GRID, RUN, SGD, WIDTH, expert_of, nodes
+from testkit.moe.requests import FORWARD, UID, ask, refused, rows
 
 pytestmark = pytest.mark.trio
 

@@ -16,9 +16,9 @@ from murmura.moe.spot_check import is_far
 from murmura.protocols.moe import dispatch
 from murmura.protocols.moe.generation import next_generation
 from murmura.swarm.calls import Refusal
-from tests import virtual_time
-from tests.moe.keepers import WIDTH, Keeping, keepers, spread, train, until
-from tests.patience import PATIENCE_S
+from testkit import virtual_time
+from testkit.moe.keepers import WIDTH, Keeping, keepers, spread, train, until
+from testkit.patience import PATIENCE_S
 
 ROWS = torch.tensor([[1.0, 2.0], [3.0, 4.0]])
 

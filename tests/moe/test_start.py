@@ -15,7 +15,7 @@ from murmura.swarm.state.checkpoint import Checkpoint
 from murmura.swarm.state.checkpoint_tensors import write_checkpoint
 from murmura.swarm.state.initial import StartMisfitError
 from murmura.swarm.state.part import PartFacts
-from tests.moe.keepers import SPEC, SPEC_OF_RUN
+from testkit.moe.keepers import SPEC, SPEC_OF_RUN
 
 DTYPES = {"float32": torch.float32, "int64": torch.int64}
 

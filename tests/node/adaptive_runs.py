@@ -10,8 +10,8 @@ from murmura.node.run.file import read_run_file
 from murmura.protocols.collective import planner
 from murmura.protocols.collective.adaptive.local_work import LocalWork
 from murmura.swarm.collective.peer import CollectivePeer
-from tests.node.collective_runs import finished, until
-from tests.swarm.data.corpus.runs import edited
+from testkit.node.collective_runs import finished, until
+from testkit.swarm.data.corpus.runs import edited
 
 BATCH, CONTEXT, STEPS = 4, 16, 24
 

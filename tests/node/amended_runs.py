@@ -13,11 +13,12 @@ from murmura.node.run.file import read_run_file
 from murmura.protocols.amendments.chain import Signed
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.state.start import PARAMETERS_SUFFIX
-from tests.node import adaptive_runs, nodes, short_runs
+from testkit.node import nodes, short_runs
+from testkit.node.collective_runs import finished, play, until
+from testkit.node.owners import security_table
+from testkit.protocols.chains import OWNER
+from tests.node import adaptive_runs
 from tests.node.adaptive_runs import finish, reached
-from tests.node.collective_runs import finished, play, until
-from tests.node.owners import security_table
-from tests.protocols.chains import OWNER
 
 STEPS = 24
 KINDS = {

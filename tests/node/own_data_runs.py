@@ -1,9 +1,9 @@
 """Runs in which each member has its own text."""
 
 from murmura.node.cli.commands.new import run_file_for
-from tests.node.collective_runs import train
-from tests.node.nodes import invite_of
-from tests.swarm.data.corpus.runs import edited
+from testkit.node.collective_runs import train
+from testkit.node.nodes import invite_of
+from testkit.swarm.data.corpus.runs import edited
 
 MARKER = "xylophonequartz"
 STEPS = 16

@@ -17,10 +17,10 @@ from murmura.swarm.pipeline.mode import PipelineMode
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from murmura.swarm.pipeline.trainer.data import load_dataset
 from murmura.swarm.staged_inference.samples import Samples
-from tests import virtual_time
-from tests.node import short_runs
-from tests.node.nodes import invite_of, open_world
-from tests.node.short_runs import export
+from testkit import virtual_time
+from testkit.node import short_runs
+from testkit.node.nodes import invite_of, open_world
+from testkit.node.short_runs import export
 
 STEPS = 12
 

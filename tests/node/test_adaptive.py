@@ -19,12 +19,12 @@ from murmura.swarm.collective.replica import history
 from murmura.swarm.collective.replica import replica as replica
 from murmura.swarm.state.checkpoint import FOLDER, scan
 from murmura.swarm.state.start import whole_starts
+from testkit.node.collective_runs import finished, play, until
+from testkit.node.losses import EXPLODED, inject_loss
+from testkit.node.short_runs import export, measured_loss, start
 from tests.node.adaptive_runs import BATCH, STEPS, finish, reached, write_run
 from tests.node.adaptive_runs import steps as steps
 from tests.node.cli.samples import progress_view
-from tests.node.collective_runs import finished, play, until
-from tests.node.losses import EXPLODED, inject_loss
-from tests.node.short_runs import export, measured_loss, start
 
 pytestmark = pytest.mark.trio
 

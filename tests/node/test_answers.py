@@ -12,10 +12,10 @@ from murmura.node.cli.entry import run as cli
 from murmura.node.monitoring.status import one_line
 from murmura.node.run.last_run import keep_last_run
 from murmura.swarm.answers import general, sampled
-from tests.node.collective_runs import finished, play, train, until
-from tests.node.nodes import invite_of
-from tests.swarm.data.corpus.runs import edited, write_rows
-from tests.swarm.huggingface.folders import LETTER, make_folder, transformers
+from testkit.node.collective_runs import finished, play, train, until
+from testkit.node.nodes import invite_of
+from testkit.swarm.data.corpus.runs import edited, write_rows
+from testkit.swarm.huggingface.folders import LETTER, make_folder, transformers
 
 pytestmark = pytest.mark.trio
 

@@ -5,10 +5,10 @@ import torch
 from safetensors.torch import load_file
 
 from murmura.node.participation.crediting import Crediting
-from tests.node.collective_runs import finished, play, train, until
-from tests.node.pretrained_runs import write_run
-from tests.node.short_runs import export
-from tests.swarm.huggingface.folders import make_folder
+from testkit.node.collective_runs import finished, play, train, until
+from testkit.node.pretrained_runs import write_run
+from testkit.node.short_runs import export
+from testkit.swarm.huggingface.folders import make_folder
 
 pytestmark = pytest.mark.trio
 

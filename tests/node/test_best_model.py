@@ -9,10 +9,10 @@ from murmura.node.cli.render import status_lines
 from murmura.node.errors import NodeError
 from murmura.node.monitoring.status import build_status
 from murmura.node.monitoring.terminal import end_lines
-from tests.node.collective_runs import finished, play, until
-from tests.node.losses import collapse_at_high_rates
-from tests.node.runs import sha256_of_text
-from tests.node.short_runs import (
+from testkit.node.collective_runs import finished, play, until
+from testkit.node.losses import collapse_at_high_rates
+from testkit.node.runs import sha256_of_text
+from testkit.node.short_runs import (
     assert_equals_live,
     export,
     finish,

@@ -15,8 +15,8 @@ from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.replica import OUTER
 from murmura.swarm.state.checkpoint import FOLDER, scan
 from murmura.swarm.state.start import whole_starts
-from tests.node.collective_runs import RUN, STEPS, finished, play, train, until
-from tests.node.nodes import World, invite_of
+from testkit.node.collective_runs import RUN, STEPS, finished, play, train, until
+from testkit.node.nodes import World, invite_of
 
 pytestmark = pytest.mark.trio
 

@@ -8,10 +8,10 @@ from murmura.protocols.amendments.standing import Standing
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.state.checkpoint import FOLDER, scan
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint
+from testkit.protocols.chains import OWNER
 from tests.node import adaptive_runs
 from tests.node.adaptive_runs import steps as steps
 from tests.node.amended_runs import KINDS, STEPS, Run
-from tests.protocols.chains import OWNER
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
 

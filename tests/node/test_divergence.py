@@ -10,12 +10,12 @@ from murmura.node.run.file import read_run_file
 from murmura.protocols.divergence import HALTED
 from murmura.swarm.calls import Refusal
 from murmura.swarm.pipeline.stage.host import StageHost
+from testkit.node.collective_runs import finished, play, until
+from testkit.node.losses import EXPLODED, collapse_at_high_rates, inject_loss
+from testkit.node.owners import security_table
+from testkit.node.short_runs import TABLES, export, measured_loss, start, write_run
+from testkit.protocols.chains import OWNER
 from tests.node.amended_runs import Run
-from tests.node.collective_runs import finished, play, until
-from tests.node.losses import EXPLODED, collapse_at_high_rates, inject_loss
-from tests.node.owners import security_table
-from tests.node.short_runs import TABLES, export, measured_loss, start, write_run
-from tests.protocols.chains import OWNER
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
 

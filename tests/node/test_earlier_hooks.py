@@ -6,8 +6,8 @@ from safetensors.torch import load_file
 
 from murmura.swarm.gossip import mode as gossip
 from murmura.swarm.gossip.models import Models
-from tests.node.collective_runs import finished, play, until
-from tests.node.short_runs import start, write_run
+from testkit.node.collective_runs import finished, play, until
+from testkit.node.short_runs import start, write_run
 
 pytestmark = pytest.mark.trio
 

@@ -19,9 +19,9 @@ from murmura.swarm.learner.learner import Learner
 from murmura.swarm.state.checkpoint import scan
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
 from murmura.swarm.state.part import PartFacts
-from tests.node.collective_runs import finished, play, until
-from tests.node.losses import EXPLODED, inject_loss
-from tests.node.short_runs import (
+from testkit.node.collective_runs import finished, play, until
+from testkit.node.losses import EXPLODED, inject_loss
+from testkit.node.short_runs import (
     EXPORT_KEYS,
     STEPS,
     TABLES,

@@ -5,11 +5,11 @@ from safetensors.torch import load_file
 
 from murmura.node.create.choices import Choices
 from murmura.node.create.run_file import create_run_file
-from tests.node.collective_runs import play
-from tests.node.short_runs import export
+from testkit.node.collective_runs import play
+from testkit.node.short_runs import export
+from testkit.swarm.data.corpus.runs import write_rows
+from testkit.swarm.huggingface.families import write_family
 from tests.node.volunteers import Week
-from tests.swarm.data.corpus.runs import write_rows
-from tests.swarm.huggingface.families import write_family
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
 

@@ -9,7 +9,7 @@ from murmura.node.amendments.spreading.holding import Holding
 from murmura.protocols.amendments.hold import Hold, permit_statement
 from murmura.protocols.schema import encode
 from murmura.swarm.calls import Refusal
-from tests.protocols.chains import EMPTY, OWNER, STRANGER, amended
+from testkit.protocols.chains import EMPTY, OWNER, STRANGER, amended
 
 
 def holds_after_call(*, key=OWNER, sender=OWNER, chain=EMPTY):

@@ -8,7 +8,6 @@ import pytest
 import torch
 import trio
 
-from benchmarks.pretraining.local_hub import COMMIT, MODEL
 from murmura.node.create.choices import Choices
 from murmura.node.create.run_file import create_run_file
 from murmura.node.errors import ConfigError
@@ -17,10 +16,11 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.hub import with_all_weights
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.model_files.folder import shards_by_tensor
-from tests.node.collective_runs import play, train, until
-from tests.node.hub_models import cache, write_sharded
-from tests.node.nodes import invite_of
-from tests.swarm.data.corpus.runs import faq, write_rows
+from testkit.fakes.local_hub import COMMIT, MODEL
+from testkit.node.collective_runs import play, train, until
+from testkit.node.hub_models import cache, write_sharded
+from testkit.node.nodes import invite_of
+from testkit.swarm.data.corpus.runs import faq, write_rows
 from tests.swarm.data.shards.conftest import serve as serve
 
 pytestmark = pytest.mark.slow

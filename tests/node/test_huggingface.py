@@ -12,11 +12,11 @@ from murmura.node.run.file import read_run_file
 from murmura.swarm.huggingface.adapters import load_adapters
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from murmura.swarm.pipeline.trainer.data import load_dataset
-from tests.node.collective_runs import play, train, until
-from tests.node.nodes import World, invite_of
-from tests.node.pretrained_runs import STEPS, write_run
-from tests.swarm.data.corpus.runs import faq, write_rows
-from tests.swarm.huggingface.folders import make_folder, transformers
+from testkit.node.collective_runs import play, train, until
+from testkit.node.nodes import World, invite_of
+from testkit.node.pretrained_runs import STEPS, write_run
+from testkit.swarm.data.corpus.runs import faq, write_rows
+from testkit.swarm.huggingface.folders import make_folder, transformers
 
 pytestmark = pytest.mark.trio
 

@@ -10,10 +10,10 @@ from safetensors.torch import load_file
 
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.files.run_end import RunEnd
+from testkit.node.collective_runs import finished, play, until
+from testkit.node.short_runs import TABLES, export, write_run
 from tests.node import own_data_runs
-from tests.node.collective_runs import finished, play, until
 from tests.node.own_data_runs import start
-from tests.node.short_runs import TABLES, export, write_run
 
 pytestmark = pytest.mark.trio
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.node.collective_runs import play, until
-from tests.node.short_runs import start, write_run
+from testkit.node.collective_runs import play, until
+from testkit.node.short_runs import start, write_run
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
 

@@ -11,7 +11,6 @@ import torch
 import trio
 from safetensors.torch import load_file
 
-from benchmarks.own_data.texts import score
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.cli.render import status_lines
 from murmura.node.host.http_address import HttpAddress
@@ -21,16 +20,17 @@ from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
 from murmura.swarm.data.chat import derive
 from murmura.swarm.tokenizers.loading import load_tokenizer
-from tests.fakes.directory import MemoryDirectory
-from tests.fakes.host import MemoryStream
-from tests.node.collective_runs import finished, play, until
+from testkit.fakes.directory import MemoryDirectory
+from testkit.fakes.host import MemoryStream
+from testkit.node.collective_runs import finished, play, until
+from testkit.node.nodes import open_world
+from testkit.node.short_runs import export
+from testkit.patience import PATIENCE_S
+from testkit.swarm.data.corpus.runs import edited, new, write_rows
+from testkit.swarm.data.texts import score
+from testkit.swarm.huggingface.folders import make_folder
 from tests.node.http.client import get
-from tests.node.nodes import open_world
 from tests.node.own_data_runs import MARKER, STEPS, start, write_run, write_text
-from tests.node.short_runs import export
-from tests.patience import PATIENCE_S
-from tests.swarm.data.corpus.runs import edited, new, write_rows
-from tests.swarm.huggingface.folders import make_folder
 
 pytestmark = pytest.mark.trio
 

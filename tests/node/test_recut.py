@@ -18,10 +18,10 @@ from murmura.swarm.files.sparse_model import SparseModel
 from murmura.swarm.pipeline.monitoring import Monitor
 from murmura.swarm.pipeline.reference import train_reference
 from murmura.swarm.pipeline.trainer.data import load_dataset
+from testkit.node.pretrained_runs import write_run
+from testkit.swarm.huggingface.folders import make_folder
 from tests.node.pipelines import STEPS
 from tests.node.pipelines import cluster as cluster
-from tests.node.pretrained_runs import write_run
-from tests.swarm.huggingface.folders import make_folder
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
 

@@ -10,11 +10,11 @@ from safetensors.torch import load_file
 from murmura.node.errors import ControlError
 from murmura.protocols.pipeline.copies import core, rounds
 from murmura.swarm.pipeline.peer import PipelinePeer
-from tests.node import pretrained_runs
+from testkit.node import pretrained_runs
+from testkit.node.short_runs import export
+from testkit.swarm.huggingface.folders import make_folder
 from tests.node.pipelines import STEPS
 from tests.node.pipelines import cluster as cluster
-from tests.node.short_runs import export
-from tests.swarm.huggingface.folders import make_folder
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
 

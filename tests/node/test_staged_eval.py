@@ -13,11 +13,11 @@ from murmura.node.evaluation.evaluating import Display, Request, evaluate, evalu
 from murmura.node.run.last_run import keep_last_run
 from murmura.protocols.staged_inference.sessions import RefusedError
 from murmura.swarm.staged_inference.decoder import Decoder
-from tests.node.collective_runs import train, until
-from tests.node.nodes import invite_of, open_world
-from tests.node.pretrained_runs import write_run
-from tests.patience import PATIENCE_S
-from tests.swarm.huggingface.folders import make_folder
+from testkit.node.collective_runs import train, until
+from testkit.node.nodes import invite_of, open_world
+from testkit.node.pretrained_runs import write_run
+from testkit.patience import PATIENCE_S
+from testkit.swarm.huggingface.folders import make_folder
 
 pytestmark = pytest.mark.slow
 

@@ -16,9 +16,9 @@ from murmura.node.run.file import read_run_file
 from murmura.node.training.service import FINAL_EVALUATION
 from murmura.protocols.divergence import HALTED
 from murmura.swarm.mode import Progress
-from tests.node.collective_runs import finished, play, until
-from tests.node.nodes import invite_of
-from tests.node.short_runs import finish, start, write_run
+from testkit.node.collective_runs import finished, play, until
+from testkit.node.nodes import invite_of
+from testkit.node.short_runs import finish, start, write_run
 
 pytestmark = pytest.mark.slow
 

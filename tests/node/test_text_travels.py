@@ -9,8 +9,8 @@ import trio
 
 from murmura.node.run.file import read_run_file
 from murmura.swarm.data.legacy.documents import read_documents
-from tests.node.collective_runs import play, train, until
-from tests.node.nodes import World, invite_of
+from testkit.node.collective_runs import play, train, until
+from testkit.node.nodes import World, invite_of
 from tests.node.text_runs import write_run
 
 pytestmark = pytest.mark.trio

@@ -13,8 +13,8 @@ from murmura.protocols.verification import audit
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.peer import CollectivePeer
 from murmura.swarm.collective.replica.replica import Replica
-from tests.node.collective_runs import train
-from tests.node.nodes import World, invite_of
+from testkit.node.collective_runs import train
+from testkit.node.nodes import World, invite_of
 from tests.node.security.worlds import play, until_banned
 
 pytestmark = pytest.mark.trio

@@ -9,11 +9,11 @@ from safetensors.torch import load_file
 
 from murmura.protocols.founding import ADMISSION, MODEL_HOLDER
 from murmura.protocols.moe import evidence, returning
-from tests import virtual_time
-from tests.node.nodes import open_world
-from tests.node.short_runs import export, write_run
+from testkit import virtual_time
+from testkit.node.nodes import open_world
+from testkit.node.short_runs import export, write_run
+from testkit.patience import PATIENCE_S
 from tests.node.volunteers import Week
-from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
 slow = pytest.mark.slow

@@ -8,8 +8,8 @@ import trio
 from murmura.node.participation.crediting import Crediting
 from murmura.node.training.starter import watch_beginning
 from murmura.swarm.state.abandoned import scan_abandoned
-from tests.node.collective_runs import train
-from tests.node.nodes import invite_of
+from testkit.node.collective_runs import train
+from testkit.node.nodes import invite_of
 
 
 class Week:

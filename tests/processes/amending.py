@@ -7,7 +7,7 @@ import torch
 from safetensors.torch import load_file
 
 from murmura.node.errors import NodeError
-from tests.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S
 
 FLAGS = ("--threads", "1", "--nice", "0", "--checkpoint-every-steps", "8")
 

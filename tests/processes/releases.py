@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.swarm.data.corpus.runs import edited, faq, write_rows
-from tests.swarm.data.legacy.runs import legacy_run_file
-from tests.swarm.huggingface.folders import make_folder
+from testkit.swarm.data.corpus.runs import edited, faq, write_rows
+from testkit.swarm.data.legacy.runs import legacy_run_file
+from testkit.swarm.huggingface.folders import make_folder
 
 RELEASES = {
     "bafd2b1": ("bafd2b13a98a178be00b92d5958168d9f5dad727", "node.cli"),

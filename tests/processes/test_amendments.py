@@ -10,8 +10,8 @@ import torch
 from murmura.node.amendments.keys import default_key
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.control.local import LocalNode
-from tests.node.owners import security_table
-from tests.node.processes import Daemon, daemons
+from testkit.node.owners import security_table
+from testkit.node.processes import Daemon, daemons
 from tests.processes.amending import FLAGS, amend, finished, until, weights
 from tests.processes.releases import released as released
 

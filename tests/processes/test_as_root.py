@@ -14,8 +14,8 @@ import pytest
 from murmura.node import exit_codes
 from murmura.node.control.local import LOOPBACK, MURMURA
 from murmura.node.host.identity import Identity
-from tests.node.short_runs import write_run
-from tests.patience import PATIENCE_S
+from testkit.node.short_runs import write_run
+from testkit.patience import PATIENCE_S
 
 USER, OTHER = 61234, 61235
 _MOUNTS = (

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.node.processes import environment
-from tests.patience import PATIENCE_S
+from testkit.node.processes import environment
+from testkit.patience import PATIENCE_S
 
 pytestmark = pytest.mark.process
 

@@ -12,10 +12,10 @@ import pytest
 
 from murmura.node.control.local import MURMURA
 from murmura.protocols.relay_access import token_from_text
-from tests.node.processes import Daemon, daemons, environment
-from tests.patience import PATIENCE_S
-from tests.processes.homes import PORT, PUBLIC, ROUTERS, missing, open_homes
-from tests.processes.swarm import write_run_file
+from testkit.node.processes import Daemon, daemons, environment
+from testkit.patience import PATIENCE_S
+from testkit.processes.homes import PORT, PUBLIC, ROUTERS, missing, open_homes
+from testkit.processes.swarm import write_run_file
 
 pytestmark = [
     pytest.mark.process,

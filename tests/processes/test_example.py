@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.node.processes import REPOSITORY, environment
-from tests.patience import PATIENCE_S
+from testkit.node.processes import REPOSITORY, environment
+from testkit.patience import PATIENCE_S
 
 pytestmark = pytest.mark.process
 

@@ -10,11 +10,11 @@ from click.testing import CliRunner
 from murmura.node.cli.entry import murmura as cli
 from murmura.node.host.config import load
 from murmura.node.serving.source import open_source
-from tests.node.processes import Daemon, daemons, murmura
-from tests.node.serving.server import served
-from tests.patience import PATIENCE_S
-from tests.swarm.data.corpus.runs import edited, write_routed_run, write_rows
-from tests.swarm.huggingface.families import write_family
+from testkit.node.processes import Daemon, daemons, murmura
+from testkit.node.serving.server import served
+from testkit.patience import PATIENCE_S
+from testkit.swarm.data.corpus.runs import edited, write_routed_run, write_rows
+from testkit.swarm.huggingface.families import write_family
 
 pytestmark = pytest.mark.process
 

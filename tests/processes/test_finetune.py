@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.node.processes import REPOSITORY, environment
-from tests.patience import PATIENCE_S
-from tests.swarm.huggingface.folders import make_folder, transformers
+from testkit.node.processes import REPOSITORY, environment
+from testkit.patience import PATIENCE_S
+from testkit.swarm.huggingface.folders import make_folder, transformers
 
 peft = pytest.importorskip("peft", reason="the extra `transformers` is not installed")
 pytestmark = pytest.mark.process

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 from murmura.node.host.identity import Identity
-from tests.processes.links import Links, open_links
-from tests.processes.swarm import ProcessSwarm, pipeline, process_swarm
+from testkit.processes.links import Links, open_links
+from testkit.processes.swarm import ProcessSwarm, pipeline, process_swarm
 
 pytestmark = pytest.mark.process
 

@@ -5,10 +5,10 @@ from contextlib import ExitStack, closing
 import pytest
 import torch
 
-from benchmarks.pipeline.nodes import RUN, USUAL, join, start, step_in, write_run
 from murmura.node.errors import ControlError
 from murmura.node.results.stages import open_stages
-from tests.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S
+from testkit.processes.pipeline_nodes import RUN, USUAL, join, start, step_in, write_run
 
 pytestmark = pytest.mark.process
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from testkit.processes.swarm import ProcessSwarm, process_swarm
 from tests.processes.runs import ALONE
-from tests.processes.swarm import ProcessSwarm, process_swarm
 
 pytestmark = pytest.mark.process
 

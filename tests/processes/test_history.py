@@ -7,8 +7,8 @@ import dataclasses
 import pytest
 
 from murmura.protocols.pipeline.view import Record
-from tests.node.demo.pipeline.records import PEERS, Log, members
-from tests.processes.history import check_counted_once, check_same_states, one_history
+from testkit.node.demo.pipeline.records import PEERS, Log, members
+from testkit.processes.history import check_counted_once, check_same_states, one_history
 
 
 def two_steps() -> list[Record]:

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.patience import PATIENCE_S
-from tests.processes.forked import ForkedDaemon
-from tests.processes.home_nodes import start, train_on
-from tests.processes.homes import PUBLIC, ROUTERS, Homes, missing, open_homes
-from tests.processes.swarm import ProcessSwarm, process_swarm
+from testkit.patience import PATIENCE_S
+from testkit.processes.forked import ForkedDaemon
+from testkit.processes.home_nodes import start, train_on
+from testkit.processes.homes import PUBLIC, ROUTERS, Homes, missing, open_homes
+from testkit.processes.swarm import ProcessSwarm, process_swarm
 
 pytestmark = [
     pytest.mark.process,

@@ -6,14 +6,14 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from benchmarks.pretraining.local_hub import MODEL
 from murmura.node.control.local import LocalNode, stop_all
 from murmura.node.errors import NodeError
-from tests.contract.runs import command
-from tests.node.hub_models import cache, write_sharded
-from tests.node.processes import environment
-from tests.patience import PATIENCE_S
-from tests.swarm.data.corpus.runs import faq, write_rows
+from testkit.contract.runs import command
+from testkit.fakes.local_hub import MODEL
+from testkit.node.hub_models import cache, write_sharded
+from testkit.node.processes import environment
+from testkit.patience import PATIENCE_S
+from testkit.swarm.data.corpus.runs import faq, write_rows
 from tests.swarm.data.shards.conftest import serve as serve
 
 pytestmark = pytest.mark.process

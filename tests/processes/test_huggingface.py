@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from murmura.node.control.local import stop_all
-from tests.node.processes import daemons, murmura
-from tests.patience import PATIENCE_S
+from testkit.node.processes import daemons, murmura
+from testkit.patience import PATIENCE_S
+from testkit.processes.forked import ForkedDaemon
+from testkit.swarm.huggingface.folders import make_folder, transformers, write_letters
 from tests.processes.fine_tuning import trained
-from tests.processes.forked import ForkedDaemon
-from tests.swarm.huggingface.folders import make_folder, transformers, write_letters
 
 pytestmark = pytest.mark.process
 

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from tests.processes.forked import ForkedDaemon
-from tests.processes.points import POINTS, order
-from tests.processes.swarm import ProcessSwarm, pipeline, process_swarm
+from testkit.processes.forked import ForkedDaemon
+from testkit.processes.points import POINTS, order
+from testkit.processes.swarm import ProcessSwarm, pipeline, process_swarm
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,7 @@ import pytest
 
 from murmura.node import exit_codes
 from murmura.swarm.data.legacy.text import read_text
-from tests.node.processes import Daemon, daemons
+from testkit.node.processes import Daemon, daemons
 
 pytestmark = [pytest.mark.process, pytest.mark.guard]
 

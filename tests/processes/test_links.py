@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 
 from murmura.protocols.ids import PeerID
-from tests.node.processes import Daemon
-from tests.processes.links import Links, open_links
-from tests.processes.swarm import ProcessSwarm, pipeline, process_swarm
+from testkit.node.processes import Daemon
+from testkit.processes.links import Links, open_links
+from testkit.processes.swarm import ProcessSwarm, pipeline, process_swarm
 
 pytestmark = pytest.mark.process
 

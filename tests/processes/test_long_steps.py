@@ -6,8 +6,8 @@ import pytest
 
 from murmura.node.run.file import read_run_file
 from murmura.swarm.state.checkpoint import FOLDER, scan
+from testkit.node.processes import daemons
 from tests.devices.runs import TABLES, start, until, write_run
-from tests.node.processes import daemons
 
 pytestmark = pytest.mark.process
 

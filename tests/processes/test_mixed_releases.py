@@ -9,11 +9,11 @@ import torch
 from safetensors.torch import load_file
 
 from murmura.node.control.local import MURMURA, LocalNode
-from tests.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S
+from testkit.swarm.data.corpus.runs import faq, write_rows
+from testkit.swarm.huggingface.folders import make_folder
 from tests.processes.releases import TEXT_MODEL, TRAINING, run_file_of
 from tests.processes.releases import released as released
-from tests.swarm.data.corpus.runs import faq, write_rows
-from tests.swarm.huggingface.folders import make_folder
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

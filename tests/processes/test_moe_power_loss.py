@@ -14,9 +14,9 @@ from safetensors.torch import load_file
 
 from murmura.node.host.identity import Identity
 from murmura.swarm.data.legacy.text import read_text
-from tests.node.processes import Daemon
-from tests.processes.links import Links, open_links
-from tests.processes.swarm import ProcessSwarm, process_swarm
+from testkit.node.processes import Daemon
+from testkit.processes.links import Links, open_links
+from testkit.processes.swarm import ProcessSwarm, process_swarm
 
 pytestmark = pytest.mark.process
 

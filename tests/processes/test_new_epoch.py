@@ -12,9 +12,9 @@ from murmura.node.host.identity import Identity
 from murmura.protocols.pipeline.term import history_of
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.pipeline.recovery.journal import read_journal
-from tests.processes.forked import ForkedDaemon
-from tests.processes.links import Links, open_links
-from tests.processes.swarm import ProcessSwarm, pipeline, process_swarm
+from testkit.processes.forked import ForkedDaemon
+from testkit.processes.links import Links, open_links
+from testkit.processes.swarm import ProcessSwarm, pipeline, process_swarm
 
 pytestmark = [pytest.mark.process, pytest.mark.soak]
 

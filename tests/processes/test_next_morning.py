@@ -11,8 +11,8 @@ import pytest
 from murmura.node import exit_codes
 from murmura.node.control.local import stop_all
 from murmura.node.demo.scenarios.gossip.plan import run_text
-from tests.node.processes import Daemon, daemons
-from tests.processes.forked import ForkedDaemon
+from testkit.node.processes import Daemon, daemons
+from testkit.processes.forked import ForkedDaemon
 
 pytestmark = pytest.mark.process
 

@@ -6,10 +6,10 @@ import time
 
 import pytest
 
-from tests.fakes.metadata import MetadataServer, served
-from tests.node.processes import Daemon, daemons
-from tests.patience import PATIENCE_S
-from tests.processes.swarm import write_run_file
+from testkit.fakes.metadata import MetadataServer, served
+from testkit.node.processes import Daemon, daemons
+from testkit.patience import PATIENCE_S
+from testkit.processes.swarm import write_run_file
 
 pytestmark = [pytest.mark.process, pytest.mark.soak]
 

@@ -5,10 +5,10 @@ import torch
 
 from murmura.node.amendments.keys import default_key
 from murmura.node.cli.commands.new import run_file_for
-from tests.node.owners import security_table
-from tests.node.processes import Daemon, daemons
+from testkit.node.owners import security_table
+from testkit.node.processes import Daemon, daemons
+from testkit.swarm.data.corpus.runs import edited, write_rows
 from tests.processes.amending import FLAGS, amend, finished, weights
-from tests.swarm.data.corpus.runs import edited, write_rows
 
 pytestmark = pytest.mark.process
 

@@ -14,9 +14,9 @@ import pytest
 
 from murmura.node.control.local import MURMURA
 from murmura.node.host.limits import usage_of
-from tests.node.processes import Daemon, daemons, environment
-from tests.patience import PATIENCE_S
-from tests.processes.swarm import write_run_file
+from testkit.node.processes import Daemon, daemons, environment
+from testkit.patience import PATIENCE_S
+from testkit.processes.swarm import write_run_file
 
 pytestmark = pytest.mark.process
 

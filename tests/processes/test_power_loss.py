@@ -10,10 +10,10 @@ import pytest
 from murmura.node.host.identity import Identity
 from murmura.protocols.ids import RunID
 from murmura.swarm.pipeline.recovery.vote_file import Kept, read_vote
-from tests.processes.forked import ForkedDaemon
-from tests.processes.links import Links, open_links
+from testkit.processes.forked import ForkedDaemon
+from testkit.processes.links import Links, open_links
+from testkit.processes.swarm import ProcessSwarm, pipeline, process_swarm
 from tests.processes.runs import ALONE
-from tests.processes.swarm import ProcessSwarm, pipeline, process_swarm
 
 pytestmark = pytest.mark.process
 

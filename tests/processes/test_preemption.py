@@ -20,10 +20,10 @@ from murmura.node.demo.scenarios.pipeline.figures import PARAMETER_DIFFERENCE_MA
 from murmura.node.host.identity import Identity
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.view import Record
-from tests.node.processes import Daemon
-from tests.patience import PATIENCE_S
-from tests.processes.forked import ForkedDaemon
-from tests.processes.swarm import MICROBATCHES, STAGES, ProcessSwarm, pipeline, process_swarm
+from testkit.node.processes import Daemon
+from testkit.patience import PATIENCE_S
+from testkit.processes.forked import ForkedDaemon
+from testkit.processes.swarm import MICROBATCHES, STAGES, ProcessSwarm, pipeline, process_swarm
 
 pytestmark = [pytest.mark.process, pytest.mark.soak]
 

@@ -11,12 +11,12 @@ from murmura.node.run.file import read_run_file
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_record
 from murmura.swarm.pipeline.reference import train_reference
 from murmura.swarm.pipeline.trainer.data import load_dataset
-from tests.contract.launcher import SLOW_STEPS
-from tests.contract.members import Member
-from tests.contract.runs import command
-from tests.node.processes import daemons
-from tests.swarm.huggingface.families import write_family
-from tests.swarm.huggingface.folders import write_letters
+from testkit.contract.launcher import SLOW_STEPS
+from testkit.contract.members import Member
+from testkit.contract.runs import command
+from testkit.node.processes import daemons
+from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.folders import write_letters
 
 pytestmark = pytest.mark.process
 

@@ -8,7 +8,7 @@ import torch
 from safetensors.torch import load_file
 
 from murmura.node.control.local import MURMURA, LocalNode
-from tests.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S
 from tests.processes.releases import VARIANTS, run_file_of
 from tests.processes.releases import released as released
 

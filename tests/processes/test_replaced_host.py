@@ -5,12 +5,12 @@ import re
 import pytest
 
 from murmura.protocols.ids import PeerID
-from tests.contract.launcher import SLOW_STEPS
-from tests.contract.members import Member
-from tests.contract.runs import command
-from tests.node.processes import daemons
-from tests.swarm.huggingface.families import write_family
-from tests.swarm.huggingface.folders import write_letters
+from testkit.contract.launcher import SLOW_STEPS
+from testkit.contract.members import Member
+from testkit.contract.runs import command
+from testkit.node.processes import daemons
+from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.folders import write_letters
 
 pytestmark = pytest.mark.process
 

@@ -4,10 +4,10 @@ import pytest
 import torch
 
 from murmura.node.cli.commands.new import run_file_for
+from testkit.node.processes import daemons
+from testkit.swarm.data.corpus.runs import edited
 from tests.devices.runs import start, until
-from tests.node.processes import daemons
 from tests.processes.amending import weights
-from tests.swarm.data.corpus.runs import edited
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -12,10 +12,10 @@ import torch
 from murmura.node.cli import main
 from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.averaging.exchange import Exchange
+from testkit.node.processes import daemons
+from testkit.processes.forked import ForkedDaemon
 from tests.devices.runs import until, write_run
-from tests.node.processes import daemons
 from tests.processes.amending import weights
-from tests.processes.forked import ForkedDaemon
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

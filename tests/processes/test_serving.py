@@ -9,12 +9,12 @@ import pytest
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.control.local import stop_all
 from murmura.protocols.shown import shown_lines
-from tests.node.processes import daemons
-from tests.patience import PATIENCE_S
+from testkit.node.processes import daemons
+from testkit.patience import PATIENCE_S
+from testkit.processes.forked import ForkedDaemon
+from testkit.swarm.data.corpus.runs import faq, write_rows
+from testkit.swarm.huggingface.families import write_family
 from tests.processes.fine_tuning import trained
-from tests.processes.forked import ForkedDaemon
-from tests.swarm.data.corpus.runs import faq, write_rows
-from tests.swarm.huggingface.families import write_family
 
 pytestmark = pytest.mark.process
 MURMURA = (sys.executable, "-m", "murmura")

@@ -11,10 +11,10 @@ import torch
 from safetensors.torch import load_file
 
 from murmura.node.control.local import MURMURA
+from testkit.node.processes import REPOSITORY, Daemon, daemons, environment
+from testkit.patience import PATIENCE_S
+from testkit.swarm.data.samples import docx
 from tests.devices.runs import until
-from tests.node.processes import REPOSITORY, Daemon, daemons, environment
-from tests.patience import PATIENCE_S
-from tests.swarm.data.samples import docx
 
 SIMULATED = ("env", f"PYTHONPATH={REPOSITORY}:{REPOSITORY}/tests/without_linux", *MURMURA)
 RUN = """\

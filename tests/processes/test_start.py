@@ -15,8 +15,8 @@ from murmura.node.control.local import stop_all
 from murmura.node.demo.scenarios.pipeline.accounts import audit
 from murmura.protocols.run import StartSpec
 from murmura.protocols.schema import decode
-from tests.processes.forked import ForkedDaemon
-from tests.processes.swarm import (
+from testkit.processes.forked import ForkedDaemon
+from testkit.processes.swarm import (
     MICROBATCHES,
     ProcessSwarm,
     process_swarm,

@@ -14,10 +14,10 @@ from collections.abc import Iterator
 import pytest
 
 from murmura.node import exit_codes
-from tests.node.processes import Daemon
-from tests.patience import PATIENCE_S
-from tests.processes.points import done_in_step, order
-from tests.processes.swarm import ProcessSwarm, child, pipeline, process_swarm
+from testkit.node.processes import Daemon
+from testkit.patience import PATIENCE_S
+from testkit.processes.points import done_in_step, order
+from testkit.processes.swarm import ProcessSwarm, child, pipeline, process_swarm
 
 pytestmark = pytest.mark.process
 

@@ -13,7 +13,7 @@ from murmura.node import exit_codes
 from murmura.node.errors import ConfigError
 from murmura.node.modes import MODES
 from murmura.node.run.file import run_from_plain
-from tests.node.processes import PATIENCE_S, Daemon, daemons
+from testkit.node.processes import PATIENCE_S, Daemon, daemons
 from tests.processes import toy_mode
 
 pytestmark = [pytest.mark.process, pytest.mark.guard]

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from murmura.node.control.local import LocalNode
-from tests.node.processes import environment, write_run_file
-from tests.processes.board import Board
+from testkit.node.processes import environment, write_run_file
+from testkit.processes.board import Board
 
 pytestmark = pytest.mark.process
 

@@ -6,7 +6,7 @@ import dataclasses
 import pytest
 
 from murmura.protocols.run import RunSpec, StartSpec, run_from_plain
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 HASH = "0" * 64
 TUNED = {

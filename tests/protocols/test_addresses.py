@@ -13,7 +13,7 @@ from murmura.protocols.addresses import (
     with_announced_ports,
 )
 from murmura.protocols.invite import dial_problem
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 PEER = SeededSigner(1).peer_id
 

@@ -12,7 +12,7 @@ from murmura.protocols.amendments.follower import Follower, Message
 from murmura.protocols.core import Received, Send
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.run import run_from_plain
-from tests.protocols.chains import EMPTY, OWNER, PLAIN, RUN, STRANGER, amended, link, phase
+from testkit.protocols.chains import EMPTY, OWNER, PLAIN, RUN, STRANGER, amended, link, phase
 
 
 def signed_plain(plain):

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from murmura.protocols.claims import choose_partition
-from tests.protocols.gossip.peers import peer
+from testkit.protocols.gossip.peers import peer
 
 
 @pytest.mark.parametrize(("peers", "partitions"), [(8, 8), (5, 8), (20, 8), (1, 1), (50, 50)])

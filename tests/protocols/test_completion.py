@@ -6,7 +6,7 @@ import pytest
 
 from murmura.protocols.completion import Barriers, Report
 from murmura.protocols.ids import RunID
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 A, B = (SeededSigner(seed).peer_id for seed in (1, 2))
 IDLE = Report(phase=RunID(bytes(32)))

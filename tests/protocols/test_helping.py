@@ -6,7 +6,7 @@ import pytest
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.helping import GONE_S, Beginning, begin_reply_untrusted
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 FIRST, SECOND = (SeededSigner(number).peer_id for number in range(2))
 

@@ -3,7 +3,7 @@
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.leaving import CATCH_UP_S, STALLED_S, Patience, model_holders
 from murmura.protocols.run.public import PublicStatus
-from tests.moe.keepers import SPEC_OF_RUN
+from testkit.moe.keepers import SPEC_OF_RUN
 
 PEER = PeerID(b"peer")
 

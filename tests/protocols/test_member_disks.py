@@ -1,7 +1,7 @@
 """The furthest state of a pipeline, from what its members have stored."""
 
 from murmura.protocols.amendments.disks import Disk, Furthest, State, furthest
-from tests.protocols.pipeline.swarm import peer_ids
+from testkit.protocols.pipeline.swarm import peer_ids
 
 OWNER, MEMBER = peer_ids(2)
 PARTS = ("stage/0", "stage/1")

@@ -15,7 +15,7 @@ from murmura.protocols.punching import (
     punch_request_untrusted,
 )
 from murmura.protocols.schema import encode
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 PEER = SeededSigner(1).peer_id
 

@@ -31,7 +31,7 @@ from murmura.protocols.records import (
     seal,
 )
 from murmura.protocols.schema import encode
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 NOW_S = 1_700_000_000.0
 KEY = "stage/1"

@@ -11,7 +11,7 @@ from murmura.protocols.relay_access import (
     room_of,
     token_from_text,
 )
-from tests.protocols.relays import ONE, OTHER, PEERS, TOKEN
+from testkit.protocols.relays import ONE, OTHER, PEERS, TOKEN
 
 
 def test_a_token_survives_pasting_but_no_typo():

@@ -6,7 +6,7 @@ from collections import Counter
 from itertools import combinations
 
 from murmura.protocols.relaying import RELAYS_MAX, Circuits, RelayLimits, Verdict, relays_between
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 PEERS = [SeededSigner(number).peer_id for number in range(40)]
 A, B, C, D = PEERS[:4]

@@ -9,14 +9,14 @@ import pytest
 import trio
 from safetensors.torch import load_file
 
-from benchmarks.week.kinds import KINDS, Run
-from benchmarks.week.world.world import play
 from murmura.node.stored.runs import stored_runs
 from murmura.node.training.ending import Ending
 from murmura.swarm.calls import Refusal
 from murmura.swarm.export.identity import model_hash
 from murmura.swarm.pipeline.copies.transfer import Uploads
 from murmura.swarm.state.final import FINAL, write_final
+from testkit.world.kinds import KINDS, Run
+from testkit.world.world import play
 
 pytestmark = pytest.mark.slow
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from benchmarks.week.checks.results import model_hash
-from benchmarks.week.kinds import KINDS, Run
-from benchmarks.week.world.world import play
+from testkit.world.exports import model_hash
+from testkit.world.kinds import KINDS, Run
+from testkit.world.world import play
 
 pytestmark = pytest.mark.slow
 

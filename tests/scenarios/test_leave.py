@@ -6,8 +6,8 @@ import shutil
 import pytest
 import trio
 
-from benchmarks.week.kinds import KINDS, Run
-from benchmarks.week.world.world import play
+from testkit.world.kinds import KINDS, Run
+from testkit.world.world import play
 
 pytestmark = pytest.mark.slow
 

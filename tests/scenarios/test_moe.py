@@ -8,10 +8,10 @@ import pytest
 import trio
 from safetensors.torch import load_file
 
-from benchmarks.week.kinds import KINDS, Run
-from benchmarks.week.world.world import play
 from murmura.moe.result_store import ResultStore, hash_of
-from tests.validation import byte_model_loss
+from testkit.validation import byte_model_loss
+from testkit.world.kinds import KINDS, Run
+from testkit.world.world import play
 
 pytestmark = pytest.mark.slow
 

@@ -9,9 +9,9 @@ from unittest import mock
 import pytest
 import trio
 
-from benchmarks.week.kinds import KINDS, Run
-from benchmarks.week.world.world import play
 from murmura.swarm.files.sparse_model import SparseModel
+from testkit.world.kinds import KINDS, Run
+from testkit.world.world import play
 
 pytestmark = pytest.mark.slow
 

@@ -3,10 +3,10 @@
 import pytest
 import trio
 
-from benchmarks.week.kinds import KINDS, Run
-from benchmarks.week.world.relay import Relay
-from benchmarks.week.world.world import play
 from murmura.node.modes import MODES
+from testkit.world.kinds import KINDS, Run
+from testkit.world.relay import Relay
+from testkit.world.world import play
 
 pytestmark = pytest.mark.slow
 

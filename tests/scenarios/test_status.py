@@ -7,12 +7,12 @@ import time
 import pytest
 import trio
 
-from benchmarks.week.kinds import KINDS, Run
-from benchmarks.week.world.world import play
 from murmura.node.host.clock import unix_s
 from murmura.node.monitoring.presence import WITHHELD, Presence
 from murmura.node.status_view.view import view_of
 from murmura.protocols.validation import ValidationHistory
+from testkit.world.kinds import KINDS, Run
+from testkit.world.world import play
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.processes.swarm import process_swarm
+from testkit.processes.swarm import process_swarm
 from tests.soak.churn import Churn
 
 

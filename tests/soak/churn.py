@@ -17,9 +17,9 @@ from typing import Any, Final
 from murmura.node import exit_codes
 from murmura.node.errors import NodeError
 from murmura.swarm.system.readings import family
-from tests.processes.forked import ForkedDaemon
-from tests.processes.points import POINTS, done_in_step, order
-from tests.processes.swarm import ProcessSwarm, child, pipeline
+from testkit.processes.forked import ForkedDaemon
+from testkit.processes.points import POINTS, done_in_step, order
+from testkit.processes.swarm import ProcessSwarm, child, pipeline
 from tests.soak.flat import Held, early_and_late
 
 STAYING: Final = 4

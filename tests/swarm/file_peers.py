@@ -18,9 +18,9 @@ from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.files.giving import GivenFiles
 from murmura.swarm.files.manifests import FILES_SERVICE
 from murmura.swarm.hosting.compute import ComputeThread
-from tests.fakes.host import MemoryNetwork
-from tests.fakes.signer import SeededSigner
-from tests.patience import PATIENCE_S
+from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.signer import SeededSigner
+from testkit.patience import PATIENCE_S
 
 CONTENT = random.Random(1).randbytes((5 << 20) + 17)
 SHA256 = hashlib.sha256(CONTENT).hexdigest()

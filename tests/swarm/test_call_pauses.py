@@ -8,8 +8,8 @@ import trio.testing
 
 from murmura.protocols.ids import PeerID
 from murmura.swarm.calls.pauses import PAUSE_S_MAX, CallPauses
-from tests.fakes.signer import SeededSigner
-from tests.swarm.calling import run
+from testkit.fakes.signer import SeededSigner
+from testkit.swarm.calling import run
 
 pytestmark = pytest.mark.trio
 

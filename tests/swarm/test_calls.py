@@ -15,9 +15,9 @@ from murmura.protocols.ports import PeerUnreachableError, StreamClosedError
 from murmura.protocols.replies import Hello
 from murmura.swarm.calls import Answer, CallError, CallTimeoutError, Incoming, Rates, Refusal
 from murmura.swarm.calls.channel import allocate, recycle
-from tests.fakes.host import MemoryStream
-from tests.fakes.signer import SeededSigner
-from tests.swarm.calling import SERVICE, echo, run, tensor, two_nodes
+from testkit.fakes.host import MemoryStream
+from testkit.fakes.signer import SeededSigner
+from testkit.swarm.calling import SERVICE, echo, run, tensor, two_nodes
 
 pytestmark = pytest.mark.trio
 

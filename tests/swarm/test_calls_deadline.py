@@ -7,8 +7,8 @@ import trio.testing
 from murmura.protocols.replies import Hello
 from murmura.swarm.calls import Answer, Caller, CallTimeoutError, Service
 from murmura.swarm.state.chunks import as_bytes_tensor
-from tests.fakes.host import MemoryNetwork
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.signer import SeededSigner
 
 MIB = 1 << 20
 

@@ -16,7 +16,7 @@ from murmura.protocols.ports import Stream, StreamClosedError
 from murmura.protocols.replies import ErrorReply, Hello
 from murmura.protocols.schema import encode
 from murmura.swarm.calls import Answer, CallError, Guard, GuardLimits, Incoming, MinimumRate
-from tests.swarm.calling import HELLO, SERVICE, Pair, echo, run, tensor, two_nodes
+from testkit.swarm.calling import HELLO, SERVICE, Pair, echo, run, tensor, two_nodes
 
 pytestmark = pytest.mark.trio
 

@@ -11,9 +11,9 @@ from murmura.protocols.ports import Stream
 from murmura.protocols.replies import ErrorReply, Hello
 from murmura.swarm.calls import Caller, CallError, Guard, GuardLimits, Service
 from murmura.swarm.calls.guard import Pool
-from tests.fakes.host import MemoryHost, MemoryNetwork
-from tests.fakes.signer import SeededSigner
-from tests.swarm.calling import HELLO, echo, run
+from testkit.fakes.host import MemoryHost, MemoryNetwork
+from testkit.fakes.signer import SeededSigner
+from testkit.swarm.calling import HELLO, echo, run
 
 RUN, KEY = RunID(bytes(32)), b"k" * 32
 ROOM = GuardLimits(counted_on_max=4, accepted_max=3, strangers_max=6, strangers_per_origin_max=2)

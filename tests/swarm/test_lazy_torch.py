@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S
 
 LIGHT = (
     "murmura.swarm.hosting.batching",

@@ -14,7 +14,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from safetensors.torch import load_file, save_file
 
-from benchmarks.pretraining.local_hub import COMMIT, MODEL
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.files import digest_of
 from murmura.protocols.schema import SchemaError
@@ -26,6 +25,7 @@ from murmura.swarm.files.manifests import describe
 from murmura.swarm.files.published_model import PublishedModel
 from murmura.swarm.model_files.folder import PARTIAL_LIST, files_in, weight_files, weights_named_by
 from murmura.swarm.state.chunks import FetchError
+from testkit.fakes.local_hub import COMMIT, MODEL
 from tests.swarm.data.shards.conftest import serve as serve
 from tests.swarm.file_peers import play
 from tests.swarm.sparse_models import CUTS, MB, TENSORS, small_files

@@ -11,8 +11,8 @@ from murmura.protocols.untrusted import Tagged
 from murmura.swarm.calls import Answer, CallError, CallTimeoutError
 from murmura.swarm.calls.endpoints import TINY
 from murmura.swarm.calls.rpc import Rpc
-from tests.fakes.signer import SeededSigner
-from tests.swarm.calling import SERVICE, echo, run, tensor, two_nodes
+from testkit.fakes.signer import SeededSigner
+from testkit.swarm.calling import SERVICE, echo, run, tensor, two_nodes
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,6 @@ import numpy as np
 import pytest
 import torch
 
-from benchmarks.methods.plugins import load_example
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import AdamWSpec, ByteTransformerSpec
@@ -22,7 +21,8 @@ from murmura.swarm.hosting.flat import FlatLayout
 from murmura.swarm.hosting.optimizers import optimizer_of
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.learner.perturbation import Perturbation
-from tests.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S
+from testkit.swarm.example_methods import load_example
 
 pytestmark = [pytest.mark.process, pytest.mark.guard]
 

@@ -10,13 +10,13 @@ import trio
 
 from benchmarks.week.checks.holdings import SPLIT_MODES, live_versions, revision_of
 from benchmarks.week.group import MEMBERS_MIN, Group
-from benchmarks.week.inputs import SHARDS
-from benchmarks.week.world.node import Node
-from benchmarks.week.world.processes import CRASHED
 from murmura.node.monitoring.status import unhealthy_reasons
 from murmura.node.participation.participation import Participation
 from murmura.protocols.collective.adaptive.planning import AdaptivePlanning
 from murmura.protocols.health import GRACE_S, LOADING_S
+from testkit.world.inputs import SHARDS
+from testkit.world.node import Node
+from testkit.world.processes import CRASHED
 
 LOOK_S: Final = 5.0
 

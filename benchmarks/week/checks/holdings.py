@@ -8,7 +8,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from benchmarks.week.world.node import Node
 from murmura.moe.result_store import ResultStore
 from murmura.node.host.paths import Paths
 from murmura.node.modes import info_of
@@ -22,6 +21,7 @@ from murmura.protocols.routed.card import Card
 from murmura.protocols.run import RunSpec
 from murmura.swarm.routed.store import ExpertStore
 from murmura.swarm.state.checkpoint import FOLDER, WHOLE, CheckpointRefusedError, read_manifest
+from testkit.world.node import Node
 
 SPLIT_MODES: Final = ("pipeline", "moe")
 _manifests: Final[dict[Path, tuple[str, int]]] = {}

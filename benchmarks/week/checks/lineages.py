@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from typing import Any
 from unittest import mock
 
-from benchmarks.week.world.processes import CURRENT
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.ids import PeerID
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
+from testkit.world.processes import CURRENT
 
 
 @dataclass(frozen=True, slots=True)

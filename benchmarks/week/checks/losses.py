@@ -23,9 +23,9 @@ from benchmarks.week.checks.holdings import (
 )
 from benchmarks.week.checks.lineages import Lineages
 from benchmarks.week.group import Group
-from benchmarks.week.world.node import Node
 from murmura.node.host.config import NodeConfig
 from murmura.protocols.run import RunSpec
+from testkit.world.node import Node
 
 _REPORT_S: Final = 30.0
 _UNSAVED_S: Final = 3 * NodeConfig().checkpoint_every_s

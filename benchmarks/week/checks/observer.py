@@ -13,7 +13,7 @@ from benchmarks.week.checks.results import Results
 from benchmarks.week.checks.routed import RoutedExperts
 from benchmarks.week.findings import Failure
 from benchmarks.week.group import Group
-from benchmarks.week.world.node import Node
+from testkit.world.node import Node
 
 SETTLE_S: Final = 300.0
 """Members that have been connected for this long must have found the furthest state."""

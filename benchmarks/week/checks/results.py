@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import hashlib
 import itertools
 import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
-
-from safetensors.torch import load_file
 
 from benchmarks.week.checks.holdings import (
     SPLIT_MODES,
@@ -21,19 +18,11 @@ from benchmarks.week.checks.holdings import (
     whole_step,
 )
 from benchmarks.week.group import Group
-from benchmarks.week.world.node import Node
 from murmura.protocols.run import RunSpec
+from testkit.world.exports import model_hash
+from testkit.world.node import Node
 
 _NOT_FINAL: Final = re.compile("not the final model|before the last amendment")
-
-
-def model_hash(export: Path) -> str:
-    """Hash the tensors of an exported file or directory."""
-    digest = hashlib.sha256()
-    for file in sorted(export.rglob("*.safetensors")) if export.is_dir() else [export]:
-        for name, tensor in sorted(load_file(file).items()):
-            digest.update(name.encode() + tensor.float().numpy().tobytes())
-    return digest.hexdigest()[:12]
 
 
 class Results:

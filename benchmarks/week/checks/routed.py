@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 from benchmarks.week.checks.holdings import folder_of, routed_experts
 from benchmarks.week.group import Group
-from benchmarks.week.world.node import Node
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
 from murmura.swarm.routed.store import ExpertStore
+from testkit.world.node import Node
 
 
 class RoutedExperts:

@@ -9,9 +9,9 @@ from typing import Final
 import trio
 
 from benchmarks.week.events.scene import InapplicableError, Scene
-from benchmarks.week.inputs import SHARDS
-from benchmarks.week.world.internet import DELAY_S
-from benchmarks.week.world.node import Node
+from testkit.world.inputs import SHARDS
+from testkit.world.internet import DELAY_S
+from testkit.world.node import Node
 
 log = logging.getLogger(__name__)
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from benchmarks.week.checks.holdings import routed_experts, run_of, whole_step
 from benchmarks.week.events.scene import InapplicableError, Scene
-from benchmarks.week.inputs import write_text
-from benchmarks.week.kinds import NEXT_KIND, Run
 from murmura.node.host.identity import Identity
+from testkit.world.inputs import write_text
+from testkit.world.kinds import NEXT_KIND, Run
 
 
 async def amend(options: str, scene: Scene) -> None:

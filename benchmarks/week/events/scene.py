@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from benchmarks.week.checks.holdings import live_versions
 from benchmarks.week.checks.observer import Observer
 from benchmarks.week.group import Group
-from benchmarks.week.world.node import Node
-from benchmarks.week.world.processes import CRASHED
+from testkit.world.node import Node
+from testkit.world.processes import CRASHED
 
 
 class InapplicableError(Exception):

@@ -10,7 +10,7 @@ from typing import Final
 from benchmarks.week.events import accidents, members, owner
 from benchmarks.week.events.scene import Scene
 from benchmarks.week.group import SETUPS, Setup
-from benchmarks.week.kinds import Kind
+from testkit.world.kinds import Kind
 
 
 @dataclass(frozen=True, slots=True)

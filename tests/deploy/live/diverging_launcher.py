@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from murmura.node.cli.entry import run
-from tests.node.losses import EXPLODED, inject_loss
+from testkit.node.losses import EXPLODED, inject_loss
 
 inject_loss(pytest.MonkeyPatch(), EXPLODED)
 sys.exit(run(sys.argv[1:]))

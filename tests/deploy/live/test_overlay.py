@@ -7,10 +7,10 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
+from testkit.processes.home_nodes import start, train_on
+from testkit.processes.homes import PUBLIC, ROUTERS, open_homes
+from testkit.processes.swarm import process_swarm
 from tests.deploy.live.tools import until
-from tests.processes.home_nodes import start, train_on
-from tests.processes.homes import PUBLIC, ROUTERS, open_homes
-from tests.processes.swarm import process_swarm
 
 HOMES = list(ROUTERS)[:3]
 OVERLAY = {name: f"10.9.0.{number}" for number, name in enumerate(("public", *HOMES), start=1)}

@@ -3,8 +3,8 @@
 import os
 import sys
 
+from testkit.node.processes import REPOSITORY
 from tests.deploy.live.tools import CACHE, TOOLS, run
-from tests.node.processes import REPOSITORY
 
 
 def test_the_workflow_and_its_scripts_pass_actionlint():

@@ -10,12 +10,12 @@ from contextlib import ExitStack
 import pytest
 
 from murmura.node.control.local import LocalNode
+from testkit.node.processes import REPOSITORY, environment
+from testkit.processes.board import Board
+from testkit.processes.forked import ForkedDaemon
 from tests.deploy.live.prometheus import RULES, free_port, prometheus, scrape_job
 from tests.deploy.live.runs import run_file
 from tests.deploy.live.tools import DEPLOY, run, until
-from tests.node.processes import REPOSITORY, environment
-from tests.processes.board import Board
-from tests.processes.forked import ForkedDaemon
 
 TABLES = {
     "collective": "local_steps = 10",

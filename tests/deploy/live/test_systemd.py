@@ -11,14 +11,14 @@ import pytest
 
 from murmura.node import exit_codes
 from murmura.node.control.local import MURMURA
+from testkit.journeys.pages import blocks
+from testkit.node.processes import environment
+from testkit.swarm.data.corpus.runs import edited
+from testkit.swarm.data.samples import pdf
+from testkit.swarm.huggingface.folders import LETTER, make_folder
 from tests.deploy.live.machine import REPOSITORY_URL, boot, make_root, pack, run_before_boot
 from tests.deploy.live.runs import run_file
 from tests.deploy.live.tools import run, until
-from tests.journeys.pages import blocks
-from tests.node.processes import environment
-from tests.swarm.data.corpus.runs import edited
-from tests.swarm.data.samples import pdf
-from tests.swarm.huggingface.folders import LETTER, make_folder
 
 SYSTEM, COMMANDS, USER, RELAY = (
     block.replace("<this repository>", REPOSITORY_URL)

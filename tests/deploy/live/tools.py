@@ -7,7 +7,7 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.node.processes import REPOSITORY
+from testkit.node.processes import REPOSITORY
 
 CACHE = Path(os.environ["DEPLOY_CACHE"])
 TOOLS = CACHE / "tools" / "bin"

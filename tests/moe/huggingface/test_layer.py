@@ -25,8 +25,8 @@ from murmura.swarm.hosting.errors import StepInterruptedError
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.tensors.wire import to_wire
-from tests.moe.huggingface.team import error_of, plain_run, play
-from tests.moe.nodes import PATIENT, in_thread
+from testkit.moe.huggingface.team import error_of, plain_run, play
+from testkit.moe.nodes import PATIENT, in_thread
 
 pytestmark = pytest.mark.trio
 

@@ -11,8 +11,8 @@ from murmura.node.create.choices import Choices
 from murmura.node.create.conflicts import ConflictError, refuse_conflicts
 from murmura.node.errors import ConfigError
 from murmura.protocols.schema import SchemaError
-from tests.moe.huggingface.runs import new_run, published_run
-from tests.swarm.huggingface.families import write_family
+from testkit.moe.huggingface.runs import new_run, published_run
+from testkit.swarm.huggingface.families import write_family
 
 
 def test_without_a_model_it_writes_the_byte_model(tmp_path):

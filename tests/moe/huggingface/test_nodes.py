@@ -10,11 +10,11 @@ from safetensors.torch import load_file
 from murmura.moe.mode import MoeMode
 from murmura.swarm.huggingface.causal_lm import CausalLm
 from murmura.swarm.learner.task import open_task
-from tests.contract.runs import command
-from tests.moe.huggingface.runs import new_run, published_run
-from tests.node.collective_runs import finished, play, train, until
-from tests.node.nodes import invite_of
-from tests.swarm.huggingface.families import transformers, write_family
+from testkit.contract.runs import command
+from testkit.moe.huggingface.runs import new_run, published_run
+from testkit.node.collective_runs import finished, play, train, until
+from testkit.node.nodes import invite_of
+from testkit.swarm.huggingface.families import transformers, write_family
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
 

@@ -13,8 +13,8 @@ from murmura.node.host.identity import Identity
 from murmura.node.host.paths import Paths
 from murmura.node.host.systemd import Supervisor
 from murmura.node.machine.network import Network
-from tests.fakes.directory import MemoryDht
-from tests.fakes.host import MemoryNetwork
+from testkit.fakes.directory import MemoryDht
+from testkit.fakes.host import MemoryNetwork
 
 
 class Recorder(Supervisor):

@@ -17,8 +17,8 @@ import pytest
 
 from murmura.node import exit_codes
 from murmura.node.control.local import LOOPBACK
-from tests.node.processes import Daemon, daemons, environment, murmura, write_run_file
-from tests.patience import PATIENCE_S
+from testkit.node.processes import Daemon, daemons, environment, murmura, write_run_file
+from testkit.patience import PATIENCE_S
 
 pytestmark = pytest.mark.process
 

@@ -24,10 +24,10 @@ from murmura.node.participation.participation import Participation
 from murmura.node.services import Service
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.swarm.mode import Progress
+from testkit.node.nodes import RUN_TOML, make_startup
+from testkit.patience import PATIENCE_S
 from tests.node.assembly.stand_ins import Recorder, memory_network
 from tests.node.http.client import get
-from tests.node.nodes import RUN_TOML, make_startup
-from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
 

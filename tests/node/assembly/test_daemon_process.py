@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from murmura.node import exit_codes
-from tests.node.processes import Daemon, daemons, murmura, write_run_file
-from tests.patience import PATIENCE_S
+from testkit.node.processes import Daemon, daemons, murmura, write_run_file
+from testkit.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.process, pytest.mark.guard]
 

@@ -13,7 +13,7 @@ from murmura.node.cli.commands.checkpoints import command
 from murmura.node.errors import NodeError
 from murmura.node.run.disk import KEPT
 from murmura.protocols.run import RunSpec
-from tests.swarm.tiny import tiny_run
+from testkit.swarm.tiny import tiny_run
 
 
 def made(state: Path, name: str) -> tuple[RunSpec, Path]:

@@ -18,8 +18,8 @@ from murmura.node.cli.commands import status
 from murmura.node.cli.entry import COMMANDS, run
 from murmura.node.control.server import ControlServer, Params, listen
 from murmura.node.errors import ControlError
+from testkit.node.runs import sha256_of_text, write_run
 from tests.node.cli.samples import PEER, STATUS
-from tests.node.runs import sha256_of_text, write_run
 
 pytestmark = pytest.mark.trio
 

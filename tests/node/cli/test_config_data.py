@@ -13,7 +13,7 @@ from murmura.protocols.run import DocumentsSpec, TextSpec, run_from_plain
 from murmura.protocols.schema import decode
 from murmura.swarm.data.legacy.text import read_run_text, read_text
 from murmura.swarm.kinds.opening import open_text
-from tests.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
 
 
 @pytest.mark.parametrize(

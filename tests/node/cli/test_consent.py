@@ -20,8 +20,8 @@ from murmura.node.run.last_run import RESTARTED, keep_last_run
 from murmura.node.run.own_files import with_own_files
 from murmura.protocols.ids import RunID
 from murmura.protocols.invite import Invite
-from tests.fakes.signer import SeededSigner
-from tests.node.nodes import RUN_TOML
+from testkit.fakes.signer import SeededSigner
+from testkit.node.nodes import RUN_TOML
 
 ADDRESS = f"/ip4/127.0.0.1/tcp/1/p2p/{SeededSigner(1).peer_id}"
 CLUB = Invite(run=RunID(bytes(32)), addresses=(ADDRESS,), run_key=bytes(32))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.process, pytest.mark.smoke]
 

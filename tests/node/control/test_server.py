@@ -28,7 +28,7 @@ from murmura.node.errors import (
     NotRunningError,
     PermissionRefusedError,
 )
-from tests.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
 

@@ -25,7 +25,7 @@ from murmura.node.create.run_file import name_of
 from murmura.node.errors import ConfigError
 from murmura.node.forecast.hardware import FLOPS_PER_CORE
 from murmura.protocols.run import ByteTransformerSpec, run_from_plain
-from tests.node.create.findings import findings
+from testkit.node.create.findings import findings
 
 
 @seed(1)

@@ -13,8 +13,8 @@ from murmura.node.create.drafting import draft_run
 from murmura.node.create.fine_tuning import STEPS_MIN
 from murmura.node.errors import ConfigError
 from murmura.protocols.run import HuggingFaceSpec, run_from_plain
-from tests.node.create.findings import findings
-from tests.swarm.huggingface.folders import make_folder, write_letters
+from testkit.node.create.findings import findings
+from testkit.swarm.huggingface.folders import make_folder, write_letters
 
 
 @pytest.mark.parametrize("parameters", [40_000, 135_000_000, 70_000_000_000])

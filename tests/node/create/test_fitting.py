@@ -18,7 +18,7 @@ from murmura.node.host.config import NodeConfig
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.models.footprint import Activations, Savings, whole
-from tests.node.create.findings import findings
+from testkit.node.create.findings import findings
 
 GB = 1 << 30
 MODEL = HuggingFaceSpec(

@@ -17,8 +17,8 @@ from murmura.node.forecast.hardware import SampleRate
 from murmura.protocols.run import run_from_plain
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.measuring import Measured
-from tests.node.create.findings import findings
-from tests.swarm.data.corpus.runs import new
+from testkit.node.create.findings import findings
+from testkit.swarm.data.corpus.runs import new
 
 
 @pytest.fixture

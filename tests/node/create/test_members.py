@@ -9,7 +9,7 @@ from murmura.node.create.drafting import draft_run
 from murmura.node.create.link import with_method
 from murmura.node.create.members import efficiency_advice, sized_for_members
 from murmura.protocols.run import HuggingFaceSpec
-from tests.node.create.findings import findings
+from testkit.node.create.findings import findings
 
 MODEL = HuggingFaceSpec(
     kind="huggingface",

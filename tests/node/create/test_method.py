@@ -2,7 +2,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from benchmarks.scaling.runs import new_file, parsed
 from murmura.node.create.choices import Choices
 from murmura.node.create.run_file import create_run_file
 from murmura.node.errors import ConfigError
@@ -13,7 +12,8 @@ from murmura.swarm.collective.timing import best_method, round_bytes
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.planning.estimates import MemberSpeed
 from murmura.swarm.whole_model.forecast import trained_numbers
-from tests.attacks.small_run import small_run, write_text
+from testkit.attacks.small_run import small_run, write_text
+from testkit.virtual.runs import new_file, parsed
 
 
 @pytest.mark.parametrize(("mbit", "method"), [(1000, "diloco"), (0.2, "lion"), (0.001, "lion")])

@@ -18,7 +18,7 @@ from murmura.node.forecast.memory import Memory
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.models.cut import cost_of, cut_for, layers_for_speed
-from tests.node.create.findings import findings
+from testkit.node.create.findings import findings
 
 MODEL = HuggingFaceSpec(
     kind="huggingface",

@@ -9,7 +9,6 @@ from unittest import mock
 import pytest
 from click.testing import CliRunner
 
-from benchmarks.pretraining.local_hub import COMMIT, NAME
 from murmura.node.cli.commands.new import command, run_file_for
 from murmura.node.create import corpus as corpus_module
 from murmura.node.create import scaling_rules
@@ -22,14 +21,15 @@ from murmura.swarm.data.shards.cache import Cache
 from murmura.swarm.data.shards.opening import stored_list
 from murmura.swarm.data.shards.store import Store
 from murmura.swarm.kinds.opening import open_text
-from tests.swarm.data.shards.conftest import serve as serve
-from tests.swarm.data.shards.corpora import (
+from testkit.fakes.local_hub import COMMIT, NAME
+from testkit.swarm.data.shards.corpora import (
     documents,
     new_run,
     write_corpus,
     write_shard,
     write_tokenizer,
 )
+from tests.swarm.data.shards.conftest import serve as serve
 
 
 @pytest.fixture(autouse=True)

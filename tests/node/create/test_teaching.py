@@ -10,8 +10,8 @@ from murmura.protocols.schema import SchemaError
 from murmura.swarm.data.corpus.goal import GoalGuess
 from murmura.swarm.data.examples.example import Conversation, Message, Passage, Record
 from murmura.swarm.learner.task import open_task
-from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.huggingface.folders import make_folder, write_letters
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.huggingface.folders import make_folder, write_letters
 
 
 @pytest.fixture(scope="module")

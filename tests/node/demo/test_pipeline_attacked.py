@@ -11,7 +11,7 @@ import torch
 from murmura.node.demo.scenarios.pipeline.attacked import Figures, broken_bounds
 from murmura.node.demo.scenarios.pipeline.attacker import compute_wrongly
 from murmura.swarm.pipeline.stage.model import HostedStage
-from tests.swarm.tiny import tensors_of, tiny_dataset, tiny_run
+from testkit.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 
 GOOD = Figures(
     nodes=7,

@@ -31,7 +31,7 @@ from hivemind.utils.timed_storage import ValueWithExpiration
 from murmura.protocols.ids import PeerID
 from murmura.protocols.records import Statement, key_digest
 from murmura.protocols.schema import encode
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 YEAR_S = 365 * 86400.0
 US, SOMEBODY = SeededSigner(666), SeededSigner(667)

@@ -16,8 +16,8 @@ from murmura.node.host.identity import Identity, verify_signature
 from murmura.node.p2pd.host import P2pdHost
 from murmura.node.p2pd.process import P2pdOptions
 from murmura.protocols.ids import PeerID
-from tests.contracts.directory import Member
-from tests.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S
+from testkit.ports.directory import Member
 
 QUICK = DirectoryTimes(check_every_s=2.0, retry_max_s=0.5)
 """Checks often, so that tests wait less; deadlines are the real ones."""

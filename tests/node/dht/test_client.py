@@ -34,7 +34,7 @@ from murmura.node.dht.messages import (
 from murmura.node.host.identity import verify_signature
 from murmura.protocols.ids import PeerID
 from murmura.protocols.records import Statement, key_digest, open_record_untrusted
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 pytestmark = pytest.mark.trio
 

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 import trio
 
-from tests.contracts.directory import CHECKS, eventually
+from testkit.patience import PATIENCE_S
+from testkit.ports.directory import CHECKS, eventually
 from tests.node.dht.real import RealNode, real_node, real_nodes, until
-from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.process
 

@@ -6,9 +6,9 @@ import pytest
 import trio
 import trio.testing
 
-from tests.contracts.directory import CHECKS, Check, Member
-from tests.fakes.directory import MemoryDht
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.directory import MemoryDht
+from testkit.fakes.signer import SeededSigner
+from testkit.ports.directory import CHECKS, Check, Member
 
 pytestmark = pytest.mark.trio
 

@@ -15,8 +15,8 @@ from murmura.node.doctor.finding import Finding
 from murmura.node.doctor.reachability import second_time
 from murmura.node.errors import UnavailableError
 from murmura.node.host.config import load
+from testkit.node.runs import sha256_of_text, write_right_run, write_run
 from tests.node.cli.samples import STATUS
-from tests.node.runs import sha256_of_text, write_right_run, write_run
 
 LISTEN = ("/ip4/127.0.0.1/tcp/0",)
 

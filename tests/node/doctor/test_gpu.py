@@ -10,8 +10,8 @@ import pytest
 
 from murmura.node.doctor.finding import Finding
 from murmura.node.doctor.gpu import HINT, NOT_FOUND, device_choice, find_gpus, verify_gpus
-from tests.node.doctor.drivers import CUDA, driver
-from tests.node.host.machines import machine_with
+from testkit.node.doctor.drivers import CUDA, driver
+from testkit.node.host.machines import machine_with
 
 ROCM = "__version__ = '2.13.0'\ncuda: Optional[str] = None\nhip: Optional[str] = '6.4'\n"
 CPU = "__version__ = '2.13.0+cpu'\ncuda: Optional[str] = None\nhip: Optional[str] = None\n"

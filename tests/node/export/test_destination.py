@@ -9,7 +9,7 @@ import torch
 from murmura.node.errors import NodeError
 from murmura.node.export.destination import check_destination, exported_run
 from murmura.swarm.export.single_file import describe, write_tensors
-from tests.swarm.tiny import tiny_run
+from testkit.swarm.tiny import tiny_run
 
 RUN = tiny_run()
 

@@ -7,7 +7,7 @@ from huggingface_hub import constants
 
 from murmura.node.errors import NodeError
 from murmura.node.export.hub import Repository
-from tests.fakes.writable_hub import REPO, TOKEN, open_hub
+from testkit.fakes.writable_hub import REPO, TOKEN, open_hub
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import trio
 
 from murmura.node.training.building import build_services
 from murmura.node.training.starter import TrainingStarter
-from tests.node.nodes import invite_of
+from testkit.node.nodes import invite_of
 
 
 async def start(world, *, paused=True, place="", **flags):

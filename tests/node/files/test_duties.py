@@ -17,12 +17,12 @@ from murmura.swarm.data.shards import directory
 from murmura.swarm.data.shards.fingerprints import difference, fingerprints, fingerprints_name
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.hosting.compute import ComputeThread
-from tests.node.collective_runs import play
+from testkit.node.collective_runs import play
+from testkit.node.nodes import invite_of
+from testkit.swarm.data.shards.corpora import listed, new_run, write_corpus, write_tokenizer
 from tests.node.files.members import join, served, start
-from tests.node.nodes import invite_of
 from tests.node.security.worlds import LIAR, contradiction, listen, until_banned
 from tests.node.text_runs import write_run
-from tests.swarm.data.shards.corpora import listed, new_run, write_corpus, write_tokenizer
 
 HELPER = {"train": False, "host": False}
 

@@ -11,11 +11,11 @@ from murmura.node.files.run_files import RunFiles
 from murmura.swarm.data.shards.directory import sha256_of
 from murmura.swarm.files.giving import GivenFiles
 from murmura.swarm.hosting.compute import ComputeThread
-from tests.node.collective_runs import play
+from testkit.node.collective_runs import play
+from testkit.node.pretrained_runs import write_run
+from testkit.node.run.checkpointing import eventually
+from testkit.swarm.huggingface.folders import make_folder
 from tests.node.files.members import join, served, start
-from tests.node.pretrained_runs import write_run
-from tests.node.run.checkpointing import eventually
-from tests.swarm.huggingface.folders import make_folder
 
 pytestmark = pytest.mark.slow
 

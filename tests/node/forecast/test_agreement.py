@@ -23,7 +23,7 @@ from murmura.protocols.run.model import MixtureSpec
 from murmura.protocols.shown import duration
 from murmura.swarm.collective import timing as collective
 from murmura.swarm.pipeline.planning import timing as pipeline
-from tests.node.create.findings import findings
+from testkit.node.create.findings import findings
 
 DENSE = HuggingFaceSpec(
     kind="huggingface",

@@ -12,9 +12,9 @@ from murmura.node.modes import MODES, info_of
 from murmura.node.run.file import read_run_file
 from murmura.protocols.run import RunSpec
 from murmura.swarm.measuring import Measured, rate
-from tests.node.processes import murmura
-from tests.node.runs import write_right_run
-from tests.swarm.data.corpus.runs import write_routed_run
+from testkit.node.processes import murmura
+from testkit.node.runs import write_right_run
+from testkit.swarm.data.corpus.runs import write_routed_run
 
 SMALL_TRANSFORMER = """
 [model]

@@ -12,8 +12,8 @@ from murmura.node.forecast.comparison import recommended
 from murmura.node.forecast.equivalents import in_other_modes
 from murmura.protocols.run import RunSpec, run_from_plain
 from murmura.swarm.collective import host_work
+from testkit.node.forecast.runs import run_of
 from tests.node.forecast.plans import plan
-from tests.node.forecast.runs import run_of
 
 UPLOAD = 2.5e6
 

@@ -17,9 +17,9 @@ from murmura.swarm.collective import host_work
 from murmura.swarm.collective.timing import scaling
 from murmura.swarm.measuring import Measured
 from murmura.swarm.planning.estimates import MemberSpeed
+from testkit.node.forecast.runs import SHARED, SPEED, write_run
+from testkit.patience import PATIENCE_S
 from tests.node.forecast.plans import plan
-from tests.node.forecast.runs import SHARED, SPEED, write_run
-from tests.patience import PATIENCE_S
 
 FIXED = '[collective]\nlocal_steps = 10\ncodec = "e3m0"\ngather_floor_s = 0.0'
 

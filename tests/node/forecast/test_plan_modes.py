@@ -13,8 +13,8 @@ from murmura.node.create.faster_mode import faster_mode_warning
 from murmura.node.create.run_file import create_run_file
 from murmura.node.forecast.equivalents import in_other_modes
 from murmura.node.run.file import read_run_file
+from testkit.node.forecast.runs import SPEED, write_run
 from tests.node.forecast.plans import plan
-from tests.node.forecast.runs import SPEED, write_run
 
 HOME = 2.5e6
 LAB = 12.5e9

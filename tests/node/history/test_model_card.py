@@ -15,7 +15,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.data import ScriptDataSpec
 from murmura.protocols.run.spec import run_from_plain
-from tests.node.nodes import RUN_TOML
+from testkit.node.nodes import RUN_TOML
 
 RUN = run_from_plain(tomllib.loads(RUN_TOML))
 

@@ -11,10 +11,10 @@ from murmura.node.cli.entry import run as cli
 from murmura.node.participation.crediting import Crediting, ask_members
 from murmura.node.participation.recording import Recording, history_of
 from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
-from tests.node.collective_runs import finished, play, train, until
-from tests.node.nodes import invite_of
-from tests.node.short_runs import export, write_run
-from tests.patience import PATIENCE_S
+from testkit.node.collective_runs import finished, play, train, until
+from testkit.node.nodes import invite_of
+from testkit.node.short_runs import export, write_run
+from testkit.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
 

@@ -6,7 +6,7 @@ import pytest
 
 from murmura.node.host.clock import PEERS_MAX, ClockSkew, WallClock
 from murmura.protocols.records import SKEW_S_MAX
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 PEERS = [SeededSigner(seed).peer_id for seed in range(PEERS_MAX + 3)]
 

@@ -4,8 +4,8 @@ import pytest
 import torch
 
 from murmura.node.host.gpus import CUDA_BUILDS, TORCH, Gpu, installed_gpus, remedy
-from tests.node.host.machines import machine_with
-from tests.node.processes import REPOSITORY
+from testkit.node.host.machines import machine_with
+from testkit.node.processes import REPOSITORY
 
 
 @pytest.mark.parametrize(

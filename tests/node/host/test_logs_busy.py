@@ -20,7 +20,7 @@ from murmura.node.monitoring.heartbeat import beat, watch_health
 from murmura.node.participation.participation import Participation
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.swarm.mode import Progress
-from tests.node.nodes import World, invite_of, open_world
+from testkit.node.nodes import World, invite_of, open_world
 
 pytestmark = pytest.mark.trio
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from tests.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,9 +12,9 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from murmura.node.http.metrics import Metrics, metric_units
 from murmura.node.modes import MODES
+from testkit.patience import PATIENCE_S
 from tests.node.cli.samples import STATUS
 from tests.node.http.statuses import full_status
-from tests.patience import PATIENCE_S
 
 
 def samples(status: dict[str, Any], accept: str = "") -> dict[tuple[str, tuple[str, ...]], float]:

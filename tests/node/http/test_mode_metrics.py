@@ -15,10 +15,10 @@ from murmura.node.modes import MODES
 from murmura.node.services import ServiceGroup
 from murmura.node.training.building import build_services
 from murmura.swarm.units import Unit
-from tests.node.nodes import World, invite_of, open_world
-from tests.node.runs import sha256_of_text, write_right_run
-from tests.patience import PATIENCE_S
-from tests.swarm.data.corpus.runs import write_routed_run
+from testkit.node.nodes import World, invite_of, open_world
+from testkit.node.runs import sha256_of_text, write_right_run
+from testkit.patience import PATIENCE_S
+from testkit.swarm.data.corpus.runs import write_routed_run
 
 NAMES = Path(__file__).parents[1] / "golden" / "metric_names.json"
 SECTIONS = NAMES.with_name("section_keys.json")

@@ -12,9 +12,9 @@ import pytest
 
 from murmura.node.http.listener import CONNECTIONS_MAX
 from murmura.node.serving.scheduler import Scheduler
+from testkit.node.serving.server import served
+from testkit.patience import PATIENCE_S
 from tests.node.serving.scripted import ANSWER, Scripted
-from tests.node.serving.server import served
-from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.filterwarnings("ignore:deprecated$")  # the client's `completions`
 HELLO = {"model": "any", "messages": [{"role": "user", "content": "Hello"}]}

@@ -15,6 +15,7 @@ import trio
 
 from murmura.node.http.access import Access
 from murmura.node.http.app import Shown, build_app
+from testkit.patience import PATIENCE_S
 from tests.node.cli.samples import (
     NOTICES,
     PEER,
@@ -25,7 +26,6 @@ from tests.node.cli.samples import (
     serving_status,
     troubled_status,
 )
-from tests.patience import PATIENCE_S
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 

@@ -30,9 +30,9 @@ from murmura.protocols.schema import decode, encode
 from murmura.swarm.calls import Caller, CallError
 from murmura.swarm.mode import Progress
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, Journal
-from tests.fakes.directory import MemoryDirectory
-from tests.fakes.signer import SeededSigner
-from tests.node.nodes import RUN_TOML, World, invite_of, make_startup, open_world
+from testkit.fakes.directory import MemoryDirectory
+from testkit.fakes.signer import SeededSigner
+from testkit.node.nodes import RUN_TOML, World, invite_of, make_startup, open_world
 
 pytestmark = pytest.mark.trio
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from murmura.node.lifecycle.introductions import ANSWERED_S, Introductions
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 ONE, OTHER = (SeededSigner(number).peer_id for number in range(2))
 

@@ -21,9 +21,9 @@ from murmura.protocols.pausing import Facts, Pausing
 from murmura.protocols.run import run_from_plain
 from murmura.swarm.calls import CALL_FAILURES, Rates
 from murmura.swarm.files.manifests import FILES_SERVICE
-from tests import virtual_time
-from tests.node.nodes import invite_of, open_world
-from tests.protocols.chains import PLAIN
+from testkit import virtual_time
+from testkit.node.nodes import invite_of, open_world
+from testkit.protocols.chains import PLAIN
 
 MARCH_S = 1_773_500_000.0
 APRIL_S = MARCH_S + 31 * 86_400

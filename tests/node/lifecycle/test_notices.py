@@ -17,8 +17,8 @@ from murmura.node.lifecycle.notices import Notices, cloud_of
 from murmura.node.lifecycle.state import NodeLifecycle
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.notices import Cloud, NoticeError, NoticePoll
-from tests.fakes.metadata import MetadataServer, served
-from tests.patience import PATIENCE_S
+from testkit.fakes.metadata import MetadataServer, served
+from testkit.patience import PATIENCE_S
 
 
 @pytest.fixture(autouse=True)

@@ -23,7 +23,8 @@ from murmura.node.light.short_p2pd import ShortP2pd
 from murmura.node.p2pd.binary import find_p2pd
 from murmura.protocols.invite import Invite
 from murmura.swarm.calls import Service
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
+from testkit.patience import PATIENCE_S
 from tests.node.light.askable import (
     RUN,
     RUN_KEY,
@@ -34,7 +35,6 @@ from tests.node.light.askable import (
     only_with_key,
     refuse,
 )
-from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.process
 

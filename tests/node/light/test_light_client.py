@@ -19,7 +19,8 @@ from murmura.node import exit_codes
 from murmura.node.light.by_libp2p import Rounds
 from murmura.protocols.invite import Invite
 from murmura.swarm.calls import Service
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
+from testkit.patience import PATIENCE_S
 from tests.node.light.askable import (
     RUN,
     RUN_KEY,
@@ -30,7 +31,6 @@ from tests.node.light.askable import (
     only_with_key,
     refuse,
 )
-from tests.patience import PATIENCE_S
 
 pytestmark = [
     pytest.mark.process,

@@ -18,7 +18,7 @@ from murmura.node.monitoring.status import build_status
 from murmura.node.participation.participation import Participation
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import Progress
-from tests.node.nodes import open_world
+from testkit.node.nodes import open_world
 
 pytestmark = pytest.mark.trio
 

@@ -12,8 +12,8 @@ import trio
 import trio.testing
 
 from murmura.node.monitoring.status import SCHEMA_VERSION, build_status
+from testkit.node.nodes import invite_of, open_world
 from tests.node.cli.samples import STATUS
-from tests.node.nodes import invite_of, open_world
 
 pytestmark = pytest.mark.trio
 

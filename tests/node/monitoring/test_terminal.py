@@ -21,8 +21,8 @@ from murmura.node.run.join_command import JoinCommand
 from murmura.protocols.answers import Answers, Score
 from murmura.protocols.run.data import ChatsSpec, TurnsSpec
 from murmura.swarm.mode import Progress
+from testkit.swarm.tiny import tiny_run
 from tests.node.cli.samples import progress_view
-from tests.swarm.tiny import tiny_run
 
 
 def test_a_line_says_how_far_it_is_how_good_and_with_whom() -> None:

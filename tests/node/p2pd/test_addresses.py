@@ -21,7 +21,7 @@ from murmura.node.p2pd.addresses import (
     unix_address_bytes,
     with_port_of,
 )
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from murmura.node.p2pd.client import P2pdRefusedError
 from murmura.node.p2pd.dialling import RELAY_S, Dialler, first_of
 from murmura.node.p2pd.known_peers import KnownPeers
 from murmura.protocols.ids import PeerID
-from tests.swarm.calling import run
+from testkit.swarm.calling import run
 
 pytestmark = pytest.mark.trio
 

@@ -16,7 +16,7 @@ from murmura.node.p2pd.hop import (
     stop_connect,
     wanted_peer_untrusted,
 )
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 PEER = SeededSigner(1).peer_id
 ADDRESS = bytes.fromhex("047f000001060fa1")

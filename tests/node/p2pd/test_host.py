@@ -36,10 +36,10 @@ from murmura.swarm.calls import (
     Service,
     WireTensor,
 )
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
+from testkit.patience import PATIENCE_S
 from tests.node.http.client import get
 from tests.node.p2pd.hosts import open_host, options_in, two_hosts
-from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.process
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from murmura.protocols.ports import Host
-from tests.contracts.host import HostContract
+from testkit.ports.host import HostContract
 from tests.node.p2pd import hosts
 
 

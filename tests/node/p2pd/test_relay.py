@@ -21,11 +21,11 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import PeerUnreachableError, Stream, StreamClosedError
 from murmura.protocols.relaying import RelayLimits
 from murmura.swarm.calls import Guard, Rates
-from tests.fakes.host import MemoryNetwork
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.signer import SeededSigner
+from testkit.patience import PATIENCE_S
+from testkit.swarm.calling import run
 from tests.node.p2pd.hosts import options_in
-from tests.patience import PATIENCE_S
-from tests.swarm.calling import run
 
 pytestmark = pytest.mark.trio
 

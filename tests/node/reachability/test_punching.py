@@ -15,8 +15,8 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.punching import PUNCH_SERVICE, PunchRequest
 from murmura.protocols.schema import encode
 from murmura.swarm.calls import CallError
-from tests.node.nodes import World, invite_of, open_world
-from tests.patience import PATIENCE_S
+from testkit.node.nodes import World, invite_of, open_world
+from testkit.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
 

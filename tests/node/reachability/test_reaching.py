@@ -17,8 +17,8 @@ from murmura.protocols.reach import REACH_SERVICE, Reach, ReachRequest, Way
 from murmura.protocols.replies import Hello
 from murmura.protocols.schema import encode
 from murmura.swarm.calls import Caller, CallError
-from tests.fakes.signer import SeededSigner
-from tests.node.nodes import invite_of, open_world
+from testkit.fakes.signer import SeededSigner
+from testkit.node.nodes import invite_of, open_world
 
 pytestmark = pytest.mark.trio
 

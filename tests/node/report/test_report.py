@@ -19,8 +19,8 @@ from murmura.node.forecast.memory import Memory
 from murmura.node.report import random_run
 from murmura.node.report.random_run import fitting_run
 from murmura.swarm.learner.task import TextTask
-from tests.node.processes import murmura
-from tests.node.report.sizes import TINY
+from testkit.node.processes import murmura
+from testkit.node.report.sizes import TINY
 
 pytest.importorskip("transformers", reason="the extra `huggingface` is not installed")
 

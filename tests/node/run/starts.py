@@ -10,8 +10,8 @@ from murmura.node.host.identity import Identity
 from murmura.node.run.last_flags import keep_flags
 from murmura.node.run.last_run import keep_last_run, with_last_run
 from murmura.node.run.membership import Membership, resolve
-from tests.fakes.signer import SeededSigner
-from tests.node.nodes import RUN_TOML
+from testkit.fakes.signer import SeededSigner
+from testkit.node.nodes import RUN_TOML
 
 FAR = f"/ip4/203.0.113.7/tcp/4001/p2p/{SeededSigner(1).peer_id}"
 

@@ -17,7 +17,7 @@ from murmura.swarm.state.best_files import BestPart, read_history, scan_best
 from murmura.swarm.state.checkpoint import scan
 from murmura.swarm.state.checkpoint_tensors import write_checkpoint
 from murmura.swarm.state.part import PartFacts
-from tests.protocols.chains import EMPTY, PLAIN, RUN, amended, phase
+from testkit.protocols.chains import EMPTY, PLAIN, RUN, amended, phase
 
 DATA = replace(RUN.data, sha256="b" * 64)
 

@@ -10,8 +10,8 @@ import trio.testing
 from murmura.node.run.begun import StartMarker
 from murmura.protocols.ids import RunID
 from murmura.swarm.mode import Progress
-from tests.fakes.directory import MemoryDht
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.directory import MemoryDht
+from testkit.fakes.signer import SeededSigner
 
 
 def phase(*, origin=0, first_step=0, amendment=None):

@@ -21,7 +21,7 @@ from murmura.swarm.hosting.errors import ClosedError
 from murmura.swarm.state import checkpoint_tensors
 from murmura.swarm.state.abandoned import Abandoned, abandoned_checkpoints, scan_abandoned
 from murmura.swarm.state.part import Part
-from tests.node.run.checkpointing import (
+from testkit.node.run.checkpointing import (
     COMPUTE,
     RUN,
     Offered,

@@ -7,12 +7,12 @@ import pytest
 import torch
 import trio
 
-from benchmarks.virtual.swarm import run_virtually
 from murmura.node.host.config import load
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.swarm.state import checkpoint_tensors
 from murmura.swarm.state.part import Part, PartFacts
-from tests.node.run.checkpointing import COMPUTE, RUN
+from testkit.node.run.checkpointing import COMPUTE, RUN
+from testkit.virtual.swarm import run_virtually
 
 HOURS = 3
 STEP_S = 10

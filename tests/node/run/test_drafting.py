@@ -11,7 +11,7 @@ from murmura.node.errors import ConfigError, NodeError
 from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.amendments.standing import Standing
 from murmura.protocols.run import StartSpec, run_from_plain
-from tests.protocols.chains import OWNER, PLAIN, STRANGER, amended, phase
+from testkit.protocols.chains import OWNER, PLAIN, STRANGER, amended, phase
 
 ME, OTHER = OWNER.peer_id, STRANGER.peer_id
 COLLECTIVE = run_from_plain(PLAIN | {"training": {"steps": 400}})

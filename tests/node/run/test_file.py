@@ -25,7 +25,7 @@ from murmura.protocols.invite import Invite
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import AdamWSpec, SgdSpec, run_from_canonical_bytes_untrusted
 from murmura.swarm.mode_info import NodeOptions
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 GOOD = f"""
 name = "try"

@@ -12,7 +12,6 @@ import pytest
 import torch
 import trio
 
-from benchmarks.week.disk import Disks
 from murmura.node.amendments.spreading.service import Amendments
 from murmura.node.amendments.store import Store
 from murmura.node.cli.commands.new import run_file_for
@@ -31,11 +30,12 @@ from murmura.swarm.pipeline.recovery.journal import Journal
 from murmura.swarm.state.abandoned import abandoned_checkpoints, scan_abandoned
 from murmura.swarm.state.best_files import BestPart, scan_best
 from murmura.swarm.state.files import replacing
-from tests.node.collective_runs import finished, play, train, until
-from tests.node.nodes import invite_of
-from tests.node.run.checkpointing import COMPUTE, RUN, disk_is_full, eventually, part
+from testkit.node.collective_runs import finished, play, train, until
+from testkit.node.nodes import invite_of
+from testkit.node.run.checkpointing import COMPUTE, RUN, disk_is_full, eventually, part
+from testkit.protocols.chains import EMPTY, STRANGER, amended, phase
+from testkit.world.disk import Disks
 from tests.node.text_runs import write_run
-from tests.protocols.chains import EMPTY, STRANGER, amended, phase
 
 USED, NEEDED = "a" * 64, "b" * 64
 

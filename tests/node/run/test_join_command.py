@@ -14,8 +14,8 @@ from murmura.node.host.systemd import Supervisor
 from murmura.node.monitoring.terminal import checkpoint_line
 from murmura.node.run.join_command import JoinCommand, join_command
 from murmura.protocols.run import ExamplesSpec, OwnDataSpec
-from tests.node.collective_runs import finished, play, train, until
-from tests.node.nodes import RUN_TOML, World, make_startup
+from testkit.node.collective_runs import finished, play, train, until
+from testkit.node.nodes import RUN_TOML, World, make_startup
 from tests.node.text_runs import write_run
 
 EXAMPLES = ExamplesSpec(kind="examples", sha256="0" * 64)

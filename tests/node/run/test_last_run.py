@@ -13,8 +13,8 @@ from murmura.node.host.config import load
 from murmura.node.run.file import options_of, read_run_file
 from murmura.node.run.last_flags import restored_flags
 from murmura.node.run.last_run import with_last_run
-from tests.fakes.signer import SeededSigner
-from tests.node.nodes import RUN_TOML
+from testkit.fakes.signer import SeededSigner
+from testkit.node.nodes import RUN_TOML
 from tests.node.run.starts import FAR, run_file, settings, start
 
 

@@ -12,8 +12,8 @@ from murmura.node.errors import ConfigError, PermissionRefusedError
 from murmura.node.run.membership import REMEMBERED_MAX, Membership, way_to, with_members
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.invite import Invite, invite_from_text
-from tests.fakes.signer import SeededSigner
-from tests.node.nodes import RUN_TOML, make_startup
+from testkit.fakes.signer import SeededSigner
+from testkit.node.nodes import RUN_TOML, make_startup
 
 PEER = SeededSigner(1).peer_id
 FAR = f"/ip4/203.0.113.7/tcp/4001/p2p/{PEER}"

@@ -2,7 +2,7 @@
 
 from murmura.node.run.relay_pass import resolve_pass
 from murmura.protocols.invite import Invite
-from tests.protocols.relays import ONE, OTHER, TOKEN
+from testkit.protocols.relays import ONE, OTHER, TOKEN
 
 
 def test_a_pass_is_kept_until_an_invite_replaces_it_or_it_is_turned_off(tmp_path):

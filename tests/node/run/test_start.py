@@ -10,7 +10,7 @@ import pytest
 from murmura.node.errors import ConfigError
 from murmura.node.run.start import start_lines
 from murmura.protocols.run import ByteTransformerSpec
-from tests.swarm.pipeline.stage.starts import new_run, old_run, write_old
+from testkit.swarm.pipeline.stage.starts import new_run, old_run, write_old
 
 
 def test_what_changed_is_said_and_a_whole_checkpoint_fits(tmp_path: Path) -> None:

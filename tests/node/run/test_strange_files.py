@@ -25,7 +25,7 @@ from murmura.node.host.files import write_atomically
 from murmura.node.host.identity import Identity
 from murmura.node.host.toml_file import read_toml_file
 from murmura.node.run.file import read_run_file
-from tests.node.nodes import RUN_TOML
+from testkit.node.nodes import RUN_TOML
 
 SETTINGS = 'log_level = "debug"\nnice = 3\n'
 

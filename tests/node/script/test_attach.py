@@ -21,14 +21,14 @@ from murmura.node.script.join import Swarm
 from murmura.node.script.optimizer import Strategy
 from murmura.protocols.divergence import Divergence
 from murmura.protocols.run import run_from_canonical_bytes_untrusted
-from tests.node.script.attaching import (
+from testkit.node.script.attaching import (
     TOGETHER,
     make_model,
     run_of,
     script,
     train,
 )
-from tests.node.script.scripts import play
+from testkit.node.script.scripts import play
 
 
 def test_two_loops_end_with_one_model_whatever_their_optimizers(tmp_path: Path) -> None:

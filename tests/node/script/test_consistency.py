@@ -23,8 +23,8 @@ from murmura.swarm.calls.endpoints import HEADER_BYTES
 from murmura.swarm.script.consistency import ConsistencyMonitor
 from murmura.swarm.script.fingerprints import FingerprintExchange
 from murmura.swarm.script.unshared import UnsharedState
-from tests.node.script.attaching import STEPS, TOGETHER, make_model, run_of, script, train
-from tests.node.script.scripts import play
+from testkit.node.script.attaching import STEPS, TOGETHER, make_model, run_of, script, train
+from testkit.node.script.scripts import play
 
 PEER = PeerID(b"\x12\x20" + bytes(32))
 CHANGES: dict[str, Callable[[Any], object]] = {

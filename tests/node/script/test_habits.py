@@ -14,8 +14,8 @@ from murmura.node.script.attach import attach
 from murmura.node.script.join import Swarm
 from murmura.node.script.progress import ProgressLine
 from murmura.swarm.script.thread import GroupStatus
-from tests.node.script.attaching import TOGETHER, alone, make_model, run_of, train
-from tests.node.script.scripts import play
+from testkit.node.script.attaching import TOGETHER, alone, make_model, run_of, train
+from testkit.node.script.scripts import play
 
 
 def test_a_cell_that_is_run_twice_changes_nothing_and_closures_step_once(tmp_path: Path) -> None:

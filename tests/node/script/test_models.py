@@ -20,7 +20,7 @@ from murmura.node.script.attachable import Trained, innermost, trained_by
 from murmura.node.script.join import Swarm
 from murmura.node.script.optimizer import attached_run
 from murmura.swarm.script.identity import difference
-from tests.node.script.scripts import play
+from testkit.node.script.scripts import play
 
 STEPS = 12
 TOGETHER = murmura.DiLoCo(

@@ -8,7 +8,7 @@ from torch.testing._internal.distributed.fake_pg import FakeStore
 
 import murmura
 from murmura.node.script.ranks import check_single_rank, shared_group
-from tests.node.script.attaching import alone, make_model
+from testkit.node.script.attaching import alone, make_model
 
 REFUSED = "trained by 2 ranks with DDP"
 

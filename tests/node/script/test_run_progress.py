@@ -19,8 +19,8 @@ from murmura.node.script.data_order import reseed
 from murmura.node.script.join import Swarm
 from murmura.node.script.optimizer import with_shared_budget
 from murmura.node.script.schedule import SeekableSchedule, is_step_based
-from tests.node.script.attaching import STEPS, TOGETHER, make_model, run_of, train
-from tests.node.script.scripts import play
+from testkit.node.script.attaching import STEPS, TOGETHER, make_model, run_of, train
+from testkit.node.script.scripts import play
 
 ROWS: Any = list(range(64))
 SCHEDULERS: dict[str, Callable[[torch.optim.Optimizer], lr.LRScheduler]] = {

@@ -15,9 +15,9 @@ from murmura.protocols.step_sizes import (
     step_size_untrusted,
     step_weight,
 )
-from tests.node.script.attaching import run_of
-from tests.node.script.scripts import play
-from tests.patience import PATIENCE_S
+from testkit.node.script.attaching import run_of
+from testkit.node.script.scripts import play
+from testkit.patience import PATIENCE_S
 
 NUMBERS = st.one_of(st.integers(-5, 2**64 - 1), st.floats(), st.text(max_size=3), st.none())
 

@@ -13,8 +13,8 @@ from torch import Tensor, nn
 
 import murmura
 from murmura.node.script.join import Swarm
-from tests.node.script.attaching import TOGETHER, run_of
-from tests.node.script.scripts import play
+from testkit.node.script.attaching import TOGETHER, run_of
+from testkit.node.script.scripts import play
 
 transformers = pytest.importorskip(
     "transformers", reason="the extra `transformers` is not installed"

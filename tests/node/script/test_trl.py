@@ -10,8 +10,8 @@ import murmura
 from murmura.node.errors import ConfigError
 from murmura.node.script.attachable import trained_by
 from murmura.node.script.optimizer import attached_run
-from tests.node.script.attaching import TOGETHER, make_model, run_of, train
-from tests.node.script.scripts import play
+from testkit.node.script.attaching import TOGETHER, make_model, run_of, train
+from testkit.node.script.scripts import play
 
 peft = pytest.importorskip("peft")
 pytestmark = pytest.mark.filterwarnings("ignore")  # the libraries' own
@@ -59,7 +59,7 @@ def test_dpo_trainers_with_unseeded_adapters_train_together(tmp_path):
     trl, datasets = pytest.importorskip("trl"), pytest.importorskip("datasets")
     from transformers import AutoModelForCausalLM, AutoTokenizer
 
-    from tests.swarm.huggingface.folders import make_folder
+    from testkit.swarm.huggingface.folders import make_folder
 
     base, built = make_folder(tmp_path / "model"), threading.Barrier(2)
     rows = [{"prompt": "Dear", "chosen": " friend", "rejected": " geese"}] * 16

@@ -19,10 +19,10 @@ from murmura.protocols.allowlist import Introduction, new_list
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.swarm.calls import CALL_FAILURES
-from tests.fakes.signer import SeededSigner
-from tests.node.nodes import RUN_TOML, World, invite_of
+from testkit.fakes.signer import SeededSigner
+from testkit.node.nodes import RUN_TOML, World, invite_of
+from testkit.patience import PATIENCE_S
 from tests.node.security.worlds import play
-from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
 STRANGER = SeededSigner(7)

@@ -11,10 +11,10 @@ from murmura.node.control.handlers.commands import command_table
 from murmura.node.errors import ControlError
 from murmura.node.security.banning import FILE, Banning
 from murmura.swarm.calls import CALL_FAILURES
-from tests import virtual_time
-from tests.fakes.host import MemoryNetwork
-from tests.fakes.signer import SeededSigner
-from tests.node.nodes import World, invite_of
+from testkit import virtual_time
+from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.signer import SeededSigner
+from testkit.node.nodes import World, invite_of
 from tests.node.security.worlds import play
 
 pytestmark = pytest.mark.trio

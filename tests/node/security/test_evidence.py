@@ -14,8 +14,8 @@ from murmura.node.training.building import evidence_of
 from murmura.protocols import bans
 from murmura.protocols.verification.evidence import Contradiction, encode_evidence
 from murmura.protocols.verification.statements import digest, sign
-from tests.fakes.signer import SeededSigner
-from tests.node.nodes import World, invite_of
+from testkit.fakes.signer import SeededSigner
+from testkit.node.nodes import World, invite_of
 from tests.node.security.worlds import LIAR, contradiction, listen, play, until_banned
 from tests.protocols.verification.group import RUN
 from tests.protocols.verification.judgements import JUDGEMENT

@@ -13,10 +13,10 @@ from trio.testing import MockClock
 from murmura.node.security.peer_filter import FilteredDirectory, FilteredHost
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord, Host, PeerUnreachableError, StreamClosedError
-from tests.contracts.host import PROTOCOL, HostContract, exchange_one_byte
-from tests.fakes.directory import MemoryDht
-from tests.fakes.host import MemoryNetwork
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.directory import MemoryDht
+from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.signer import SeededSigner
+from testkit.ports.host import PROTOCOL, HostContract, exchange_one_byte
 
 pytestmark = pytest.mark.trio
 A, B = SeededSigner(1), SeededSigner(2)

@@ -13,10 +13,10 @@ from murmura.node.training.building import evidence_of
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.evidence import Contradiction, encode_evidence
 from murmura.protocols.verification.statements import digest, sign
-from tests import virtual_time
-from tests.fakes.signer import SeededSigner
-from tests.node.nodes import World, open_world
-from tests.patience import PATIENCE_S
+from testkit import virtual_time
+from testkit.fakes.signer import SeededSigner
+from testkit.node.nodes import World, open_world
+from testkit.patience import PATIENCE_S
 
 
 def play(folder: Path, script: Callable[[World], Awaitable[None]]) -> None:

@@ -8,7 +8,7 @@ import torch
 
 from murmura.node.errors import NodeError
 from murmura.swarm.inference.byte_model import byte_model
-from tests.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S
 
 ANSWER = "Grüße, friend. Bye"
 

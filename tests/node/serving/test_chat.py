@@ -15,13 +15,13 @@ from murmura.swarm.huggingface.language_model import renderer_of, template_rende
 from murmura.swarm.inference.model import ContextError
 from murmura.swarm.inference.sampling import Sampling
 from murmura.swarm.inference.source import Source
+from testkit.swarm.data.legacy.runs import turns_of
+from testkit.swarm.export.gguf.exports import tuned
+from testkit.swarm.export.models import load
+from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.folders import transformers
 from tests.node.serving.commands import cli as cli
 from tests.node.serving.scripted import Scripted
-from tests.swarm.data.legacy.runs import turns_of
-from tests.swarm.export.gguf.exports import tuned
-from tests.swarm.export.models import load
-from tests.swarm.huggingface.families import write_family
-from tests.swarm.huggingface.folders import transformers
 
 
 def test_a_conversation_with_an_export_equals_transformers(tmp_path, cli):

@@ -8,11 +8,11 @@ import sys
 
 import pytest
 
+from testkit.node.serving.server import opened, served
+from testkit.patience import PATIENCE_S
+from testkit.swarm.data.examples.helpers import jsonl, write
+from testkit.swarm.huggingface.families import write_family
 from tests.node.serving.scripted import Reciter
-from tests.node.serving.server import opened, served
-from tests.patience import PATIENCE_S
-from tests.swarm.data.examples.helpers import jsonl, write
-from tests.swarm.huggingface.families import write_family
 
 pytestmark = [
     pytest.mark.slow,

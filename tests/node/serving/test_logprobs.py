@@ -12,11 +12,11 @@ from murmura.swarm.inference.byte_model import WindowSession, byte_model
 from murmura.swarm.inference.completion import Completion
 from murmura.swarm.inference.sampling import Sampling
 from murmura.swarm.tokenizers.loading import open_tokenizer
-from tests.node.serving.server import opened, served
-from tests.swarm.export.models import load
-from tests.swarm.huggingface.current import write_current
-from tests.swarm.huggingface.families import write_family, write_tokenizer
-from tests.swarm.huggingface.folders import transformers
+from testkit.node.serving.server import opened, served
+from testkit.swarm.export.models import load
+from testkit.swarm.huggingface.current import write_current
+from testkit.swarm.huggingface.families import write_family, write_tokenizer
+from testkit.swarm.huggingface.folders import transformers
 
 pytestmark = pytest.mark.filterwarnings("ignore:deprecated$")  # the client's `completions`
 TEXT = "The answer is naïve."

@@ -9,13 +9,13 @@ from murmura.protocols.schema import SchemaError
 from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.huggingface.language_model import CachedSession, sampling_of
 from murmura.swarm.inference.model import RequestError
+from testkit.node.serving.server import opened
+from testkit.swarm.export.gguf.exports import tuned
+from testkit.swarm.export.models import load
+from testkit.swarm.huggingface.families import TEMPLATES, write_family
+from testkit.swarm.huggingface.folders import transformers
+from testkit.swarm.huggingface.published import make_published, update_json
 from tests.node.serving.commands import cli as cli
-from tests.node.serving.server import opened
-from tests.swarm.export.gguf.exports import tuned
-from tests.swarm.export.models import load
-from tests.swarm.huggingface.families import TEMPLATES, write_family
-from tests.swarm.huggingface.folders import transformers
-from tests.swarm.huggingface.published import make_published, update_json
 
 QUESTION = [{"role": "user", "content": "When?"}]
 

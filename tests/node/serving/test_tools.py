@@ -7,12 +7,12 @@ import pytest
 from murmura.node.serving.conversation import Conversation
 from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.inference.sampling import Sampling
+from testkit.node.serving.server import opened, served
+from testkit.swarm.export.gguf.exports import tuned
+from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.folders import transformers
+from testkit.swarm.huggingface.published import update_json
 from tests.node.serving.scripted import Reciter
-from tests.node.serving.server import opened, served
-from tests.swarm.export.gguf.exports import tuned
-from tests.swarm.huggingface.families import write_family
-from tests.swarm.huggingface.folders import transformers
-from tests.swarm.huggingface.published import update_json
 
 QUESTION = [{"role": "user", "content": "When?"}]
 TOOLS = [{"type": "function", "function": {"name": "clock", "parameters": {"type": "object"}}}]

@@ -18,7 +18,7 @@ from murmura.node.run.in_use import mark_restart
 from murmura.node.run.last_run import last_run_of
 from murmura.node.run.membership import resolve
 from murmura.node.stored.catalogue import find_run, handle_of
-from tests.node.nodes import RUN_TOML
+from testkit.node.nodes import RUN_TOML
 from tests.node.run.starts import FAR, run_file, settings, start
 
 

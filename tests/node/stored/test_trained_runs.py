@@ -9,8 +9,8 @@ from murmura.node.cli.entry import run as cli
 from murmura.node.stored.runs import stored_runs
 from murmura.swarm.state.checkpoint import verify
 from murmura.swarm.state.start import checkpoints_for, whole_here, whole_starts
-from tests.node.collective_runs import finished, play, until
-from tests.node.short_runs import STEPS, TABLES, assert_equals_live, export, finish, start
+from testkit.node.collective_runs import finished, play, until
+from testkit.node.short_runs import STEPS, TABLES, assert_equals_live, export, finish, start
 
 pytestmark = pytest.mark.slow
 

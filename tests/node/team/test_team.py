@@ -24,9 +24,9 @@ from murmura.node.team.spreading.service import TeamService
 from murmura.node.team.store import RunSettings, Teams
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.invite import invite_from_text
-from tests.node.nodes import invite_of, open_world
-from tests.node.owners import security_table
-from tests.protocols.chains import OWNER, STRANGER
+from testkit.node.nodes import invite_of, open_world
+from testkit.node.owners import security_table
+from testkit.protocols.chains import OWNER, STRANGER
 
 SHARED = f'[data]\nkind = "examples"\npattern = "letters"\nsha256 = "{"0" * 64}"\n'
 OWN = '[data]\nkind = "own"\n'

@@ -5,18 +5,18 @@ from pathlib import Path
 import pytest
 import trio
 
-from benchmarks.week.disk import Disks
 from murmura.node.assembly.daemon import serve
 from murmura.node.errors import LostError
 from murmura.node.lifecycle import pausing
 from murmura.node.monitoring.status import unhealthy_reasons
 from murmura.node.training.building import build_services
-from tests import virtual_time
+from testkit import virtual_time
+from testkit.node.nodes import make_startup
+from testkit.node.run.checkpointing import eventually
+from testkit.patience import PATIENCE_S
+from testkit.world.disk import Disks
 from tests.node.assembly.stand_ins import Recorder, memory_network
-from tests.node.nodes import make_startup
-from tests.node.run.checkpointing import eventually
 from tests.node.text_runs import write_run
-from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.slow
 

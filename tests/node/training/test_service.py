@@ -14,10 +14,10 @@ from murmura.node.errors import ConfigError, NodeError
 from murmura.node.participation.participation import Participation
 from murmura.node.training.building import build_services
 from murmura.node.training.service import TrainingService
-from tests import virtual_time
-from tests.node.nodes import invite_of, open_world
-from tests.node.runs import write_right_run
-from tests.patience import PATIENCE_S
+from testkit import virtual_time
+from testkit.node.nodes import invite_of, open_world
+from testkit.node.runs import write_right_run
+from testkit.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
 

@@ -16,7 +16,7 @@ from murmura.node.user_service.installing import settings_file
 from murmura.node.user_service.managers import service_manager
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.invite import Invite
-from tests.node.processes import REPOSITORY, write_run_file
+from testkit.node.processes import REPOSITORY, write_run_file
 
 ADDRESS = f"/ip4/127.0.0.1/tcp/1/p2p/{PeerID.from_ed25519(bytes(32))}"
 INVITE = Invite(run=RunID(bytes(32)), addresses=(ADDRESS,), run_key=b"k" * 32).to_text()

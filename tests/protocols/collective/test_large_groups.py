@@ -14,7 +14,7 @@ from murmura.protocols.collective.planner import first_plan, next_plan
 from murmura.protocols.collective.recipe import RECIPES, outer_rates
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.run.spec import Revision
-from tests.node.create.findings import findings
+from testkit.node.create.findings import findings
 
 OWNER = "12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA"
 

@@ -45,7 +45,7 @@ from murmura.protocols.gossip.joining import CONTACTS_WAIT_S, ROUNDS_MAX
 from murmura.protocols.gossip.messages import Leaving, ModelOffer, PushAnswer, Verdict
 from murmura.protocols.gossip.neighbourhood import OUT_S
 from murmura.protocols.gossip.settings import GossipSpec
-from tests.protocols.gossip.peers import LAYOUT, QUARTERS, Driven, peer
+from testkit.protocols.gossip.peers import LAYOUT, QUARTERS, Driven, peer
 
 SLOW = GossipSpec(average_after_batches=1000, buffer_share=1.0)
 

@@ -18,7 +18,7 @@ from murmura.protocols.gossip.messages import (
     signed_bytes,
 )
 from murmura.protocols.ids import RunID
-from tests.protocols.gossip.peers import peer
+from testkit.protocols.gossip.peers import peer
 
 OFFER = ModelOffer(1, 2, b"l" * 32, 30, 4, b"r" * 32, b"s" * 64)
 

@@ -6,7 +6,7 @@ from murmura.protocols.gossip.neighbourhood import Neighbourhood
 from murmura.protocols.gossip.pushes import PeerStatus, Pushes
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.gossip.topology import Topology
-from tests.protocols.gossip.peers import LAYOUT, QUARTERS, Driven, peer
+from testkit.protocols.gossip.peers import LAYOUT, QUARTERS, Driven, peer
 
 
 def pushing(link_share):

@@ -10,7 +10,7 @@ from murmura.protocols.gossip.gossip import Gossip
 from murmura.protocols.gossip.pushes import ModelLayout
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.moe.settings import MoeSpec
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from murmura.protocols.gossip.roster import Roster
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.gossip.tally import Tally
 from murmura.protocols.schema import SchemaError
-from tests.protocols.gossip.peers import Driven, peer
+from testkit.protocols.gossip.peers import Driven, peer
 
 OWN, SECOND, THIRD = sorted(map(peer, range(3)))
 TOTAL = 1000

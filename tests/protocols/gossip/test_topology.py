@@ -4,7 +4,7 @@ import pytest
 
 from murmura.protocols.gossip.topology import Kind, Topology
 from murmura.protocols.ids import PeerID
-from tests.protocols.gossip.peers import peer
+from testkit.protocols.gossip.peers import peer
 
 KINDS: tuple[Kind, ...] = ("random", "ring", "exponential", "full")
 

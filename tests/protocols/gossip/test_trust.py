@@ -6,7 +6,7 @@ import pytest
 
 from murmura.protocols.gossip.messages import SelfTest
 from murmura.protocols.gossip.trust import Finding, OwnLoss, Trust
-from tests.protocols.gossip.peers import peer
+from testkit.protocols.gossip.peers import peer
 
 SOUND = peer(1)
 OTHER = peer(2)

@@ -46,7 +46,7 @@ from murmura.protocols.pipeline.messages import (
     TallyReport,
 )
 from murmura.protocols.pipeline.view import Ballot, Member, MemberTally, Record, StageCommit
-from tests.protocols.pipeline.swarm import SETTINGS, Swarm
+from testkit.protocols.pipeline.swarm import SETTINGS, Swarm
 
 ALL = 0b1111
 

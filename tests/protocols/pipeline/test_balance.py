@@ -9,7 +9,7 @@ import pytest
 from murmura.protocols.pipeline.balance import Balance
 from murmura.protocols.pipeline.messages import JoinWanted
 from murmura.protocols.pipeline.placement import MemberStatus, Staffing
-from tests.protocols.pipeline.swarm import members, peer_ids
+from testkit.protocols.pipeline.swarm import members, peer_ids
 
 PERIOD_S = 300.0
 

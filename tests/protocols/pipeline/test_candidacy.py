@@ -9,7 +9,7 @@ from murmura.protocols.pipeline.candidacy import Candidacy
 from murmura.protocols.pipeline.failure_detector import FailureDetector
 from murmura.protocols.pipeline.messages import Promise, TallyReport
 from murmura.protocols.pipeline.view import Ballot, View
-from tests.protocols.pipeline.swarm import SETTINGS, members, peer_ids
+from testkit.protocols.pipeline.swarm import SETTINGS, members, peer_ids
 
 
 def promise(ballot: Ballot) -> Promise:

@@ -36,8 +36,8 @@ from murmura.protocols.pipeline.copies.pacing import Pacer
 from murmura.protocols.pipeline.settings import PipelineSpec
 from murmura.protocols.pipeline.view import Member
 from murmura.protocols.schema import encode
-from tests.protocols.pipeline.copies import KEYS, LEADER, ME, OTHER, RECORD, copy_of
-from tests.protocols.pipeline.swarm import SETTINGS
+from testkit.protocols.pipeline.copies import KEYS, LEADER, ME, OTHER, RECORD, copy_of
+from testkit.protocols.pipeline.swarm import SETTINGS
 
 LINK = 2.5e6
 SITUATION = Situation(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from murmura.protocols.pipeline.coverage import Coverage
-from tests.protocols.pipeline.swarm import members
+from testkit.protocols.pipeline.swarm import members
 
 FULL = 0b1111
 FRONT, OTHER_FRONT, BACK = members([0, 0, 1])

@@ -6,7 +6,7 @@ from murmura.protocols.pipeline.events import LedgerSettings
 from murmura.protocols.pipeline.failure_detector import FailureDetector
 from murmura.protocols.pipeline.rejections import Rejection, outvoted
 from murmura.protocols.pipeline.stalls import StallClock
-from tests.protocols.pipeline.swarm import Swarm, peer_ids
+from testkit.protocols.pipeline.swarm import Swarm, peer_ids
 
 LEADER, A, B, C = peer_ids(4)
 

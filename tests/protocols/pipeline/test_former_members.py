@@ -12,7 +12,7 @@ from murmura.protocols.pipeline.former_members import (
 )
 from murmura.protocols.pipeline.resume_quorum import ResumeQuorum
 from murmura.protocols.pipeline.view import Fork, Member, Record, View
-from tests.protocols.pipeline.swarm import peer_ids
+from testkit.protocols.pipeline.swarm import peer_ids
 
 A, B, C, D = peer_ids(4)
 

@@ -27,7 +27,7 @@ from murmura.protocols.pipeline.messages import (
 )
 from murmura.protocols.pipeline.progress import RATE_MIN, ProgressReport
 from murmura.protocols.pipeline.view import LOSS_MAX, Ballot, MemberTally, Record, pack_ids
-from tests.protocols.pipeline.swarm import SETTINGS, members, peer_ids
+from testkit.protocols.pipeline.swarm import SETTINGS, members, peer_ids
 
 ALL = pack_ids(0b1111)
 HASH = bytes(32)

@@ -34,7 +34,7 @@ from murmura.protocols.pipeline.view import (
     is_overtaken,
     shape_problem,
 )
-from tests.protocols.pipeline.swarm import peer_ids
+from testkit.protocols.pipeline.swarm import peer_ids
 
 IDS = peer_ids(6)
 STRANGER = IDS[5]

@@ -35,7 +35,7 @@ from murmura.protocols.pipeline.messages import (
     encode_message,
 )
 from murmura.protocols.pipeline.view import Ballot, MemberTally, Record, StageCommit
-from tests.protocols.pipeline.swarm import members, peer_ids
+from testkit.protocols.pipeline.swarm import members, peer_ids
 
 PEER = peer_ids(1)[0]
 BALLOT = Ballot(3, PEER)

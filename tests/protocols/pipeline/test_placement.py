@@ -6,7 +6,7 @@ import pytest
 
 from murmura.protocols.pipeline.messages import HeldState, JoinWanted, TallyReport, encode_message
 from murmura.protocols.pipeline.placement import MemberStatus, Staffing
-from tests.protocols.pipeline.swarm import members, peer_ids
+from testkit.protocols.pipeline.swarm import members, peer_ids
 
 
 def staffing(text: str, *, stages: int, step: int = 5) -> Staffing:

@@ -40,7 +40,7 @@ from murmura.protocols.pipeline.restart_messages import (
 )
 from murmura.protocols.pipeline.term import begun_alone
 from murmura.protocols.pipeline.view import Ballot, Beginning, Fork, Member, Record
-from tests.protocols.pipeline.swarm import peer_ids
+from testkit.protocols.pipeline.swarm import peer_ids
 
 SETTINGS = LedgerSettings(stages=2, microbatches=4, steps=1000, silence_s=1.0)
 IDS = peer_ids(5)

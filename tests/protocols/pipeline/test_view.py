@@ -23,7 +23,7 @@ from murmura.protocols.pipeline.view import (
     pack_ids,
     unpack_ids,
 )
-from tests.protocols.pipeline.swarm import members, peer_ids
+from testkit.protocols.pipeline.swarm import members, peer_ids
 
 ZERO = bytes(32)
 

@@ -4,7 +4,7 @@ from murmura.node.host.identity import verify_signature
 from murmura.protocols.ids import RunID
 from murmura.protocols.routed.card import Card
 from murmura.protocols.routed.catalog import Catalog
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 RUN = RunID(bytes(32))
 ME, ANN, BOB = map(SeededSigner, range(3))

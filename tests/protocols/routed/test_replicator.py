@@ -33,7 +33,7 @@ from murmura.protocols.routed.replicator import (
     REVIEW_S,
     Replicator,
 )
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 from tests.protocols.routed.cards import ANN, BOB, ME, card, catalog
 
 FULL = "the disk is full"

@@ -14,7 +14,7 @@ from murmura.protocols.verification.events import Check, Checked, Found, MeanAgr
 from murmura.protocols.verification.evidence import Proven, encode_evidence, examine_untrusted
 from murmura.protocols.verification.messages import Commitment, Committed, group_digest
 from murmura.protocols.verification.statements import digest, sign
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 
 RUN = RunID(b"r" * 32)
 

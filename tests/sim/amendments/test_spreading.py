@@ -15,7 +15,7 @@ from murmura.protocols.amendments.follower import (
     Prepared,
 )
 from murmura.protocols.core import Blame, ContactsFound, Received
-from tests.protocols.chains import OWNER, RUN, STRANGER, link, phase
+from testkit.protocols.chains import OWNER, RUN, STRANGER, link, phase
 from tests.sim.engine.checker import Checker, ViolationError, on
 from tests.sim.engine.faults import Faults
 from tests.sim.engine.peer import SimPeer

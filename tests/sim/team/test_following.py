@@ -17,7 +17,7 @@ from murmura.protocols.team.announcement import (
     with_run,
 )
 from murmura.protocols.team.member import Enter, Founded, Keep, Member, Question, Reply
-from tests.protocols.chains import OWNER, RUN, STRANGER
+from testkit.protocols.chains import OWNER, RUN, STRANGER
 from tests.sim.engine.checker import Checker, ViolationError, on
 from tests.sim.engine.faults import Faults
 from tests.sim.engine.peer import SimPeer

@@ -16,8 +16,8 @@ from murmura.swarm.huggingface.text_model import writer_of
 from murmura.swarm.inference.replies import with_markers
 from murmura.swarm.kinds.opening import open_text
 from murmura.swarm.tokenizers.loading import load_tokenizer
-from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.huggingface.folders import make_folder, transformers
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.huggingface.folders import make_folder, transformers
 
 
 def opened(tmp_path, rows, **config):

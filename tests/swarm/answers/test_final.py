@@ -8,9 +8,9 @@ import trio
 from murmura.protocols.answers import Answers, Score
 from murmura.swarm.answers.final import FinalScore, whole_run_seconds
 from murmura.swarm.answers.stored import stored_answers
-from tests import virtual_time
-from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.huggingface.folders import make_folder
+from testkit import virtual_time
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.huggingface.folders import make_folder
 
 pytestmark = pytest.mark.trio
 

@@ -1,15 +1,11 @@
-import itertools
 import math
 
-from benchmarks.answers.scoring import GENERAL
 from murmura.node.evaluation.general import general_report
 from murmura.node.evaluation.report import report_lines
 from murmura.node.evaluation.scoring import Results, Selection
 from murmura.protocols.answers import GeneralScore
-from murmura.swarm.answers.general import expected_words, is_known, sampled_general
+from murmura.swarm.answers.general import is_known, sampled_general
 from murmura.swarm.answers.questions import Question
-from murmura.swarm.answers.words import words_of
-from murmura.swarm.rehearsal.rows import conversations
 
 QUESTIONS = [Question([1], "7", 20, n, text=f"Day {n}?", alternatives=("seven",)) for n in range(6)]
 
@@ -23,16 +19,6 @@ def replying(*replies):
 
 def score(before, after):
     return sampled_general(QUESTIONS, before=before, after=after, rows=2, seconds=math.inf)
-
-
-def test_rehearsal_the_score_and_the_benchmark_share_no_question():
-    for one, other in itertools.combinations((conversations(), expected_words(), GENERAL), 2):
-        assert not {*map(words_of, one)} & {*map(words_of, other)}
-
-
-def test_repeating_a_question_does_not_answer_it():
-    for text, words in (expected_words() | GENERAL).items():
-        assert not any(is_known(Question([1], word, 20, 0), text) for word in words), text
 
 
 def test_only_whole_words_outside_the_reasoning_count():

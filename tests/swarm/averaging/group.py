@@ -12,8 +12,6 @@ import torch
 import trio
 from torch import Tensor
 
-from benchmarks.virtual.machine import VirtualThread
-from benchmarks.virtual.swarm import run_virtually
 from murmura.protocols.averaging.settings import AveragingSpec
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID, RunID
@@ -23,10 +21,12 @@ from murmura.swarm.averaging.commitments import Committer
 from murmura.swarm.calls import Caller, Guard, Rates
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.hosting.compute import ComputeThread
-from tests import virtual_time
-from tests.fakes.host import MemoryHost, MemoryNetwork
-from tests.fakes.signer import SeededSigner
-from tests.patience import PATIENCE_S
+from testkit import virtual_time
+from testkit.fakes.host import MemoryHost, MemoryNetwork
+from testkit.fakes.signer import SeededSigner
+from testkit.patience import PATIENCE_S
+from testkit.virtual.machine import VirtualThread
+from testkit.virtual.swarm import run_virtually
 
 RUN = RunID(bytes(32))
 SPEC = AveragingSpec(

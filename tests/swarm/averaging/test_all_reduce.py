@@ -37,7 +37,7 @@ from murmura.swarm.averaging.rpcs import AVERAGING_SERVICE
 from murmura.swarm.calls import Answer, CallError, Incoming, Refusal, WireTensor
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.tensors.wire import from_wire, to_wire
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 from tests.swarm.averaging.group import LIMITS, SPEC, Group, Node, done, play, vectors_for
 
 pytestmark = pytest.mark.trio

@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import Any, Final
 from unittest import mock
 
-from benchmarks.virtual.machine import VirtualThread
-from benchmarks.week.inputs import write_corpus
 from murmura.node.cli.commands.new import run_file_for
 from murmura.protocols.run import RunSpec, ShardsSpec, run_from_plain
 from murmura.swarm.data.shards.extraction import extract
 from murmura.swarm.state.files import replacing, write_all
+from testkit.virtual.machine import VirtualThread
+from testkit.world.inputs import write_corpus
 
 _extracted: Final[dict[bytes, tuple[bytes, Any]]] = {}
 
@@ -25,7 +25,7 @@ _extracted: Final[dict[bytes, tuple[bytes, Any]]] = {}
 @functools.cache
 def sharded_run(folder: Path, *, context: int, tokens: int, **choices: Any) -> tuple[RunSpec, Path]:
     """Write a corpus of about this many tokens. Return a run of one shard at a time, and its path."""
-    from tests.swarm.huggingface.folders import make_folder  # loads transformers
+    from testkit.swarm.huggingface.folders import make_folder  # loads transformers
 
     corpus = folder / "corpus"
     write_corpus(corpus, tokens)

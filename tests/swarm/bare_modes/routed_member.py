@@ -9,7 +9,6 @@ from typing import Any, Final, cast
 
 import trio
 
-from benchmarks.week.inputs import write_faq
 from murmura.node.host.identity import verify_signature
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.protocols.amendments.amendment import Access
@@ -25,7 +24,8 @@ from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.resources import Resources
 from murmura.swarm.routed.mode import RoutedMode
 from murmura.swarm.routed.store import ExpertStore
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
+from testkit.world.inputs import write_faq
 from tests.swarm.bare_modes.routed_run import STEPS
 from tests.swarm.bare_modes.volunteer import (
     CONFIG,

@@ -9,12 +9,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from benchmarks.scaling.runs import new_file, parsed
-from benchmarks.week.inputs import write_faq
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.training import RehearsalSpec
+from testkit.swarm.huggingface.families import write_family
+from testkit.virtual.runs import new_file, parsed
+from testkit.world.inputs import write_faq
 from tests.swarm.bare_modes.runs import OWNER, Setting
-from tests.swarm.huggingface.families import write_family
 
 STEPS: Final = 4
 

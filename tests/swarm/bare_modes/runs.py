@@ -7,11 +7,11 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.scaling.runs import new_file, parsed
-from benchmarks.week.inputs import write_text
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import RunSpec
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
+from testkit.virtual.runs import new_file, parsed
+from testkit.world.inputs import write_text
 from tests.swarm.bare_modes.corpus import sharded_run
 
 OWNER: Final = SeededSigner(1 << 30)

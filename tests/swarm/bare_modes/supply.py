@@ -18,7 +18,7 @@ from murmura.protocols.replies import Hello
 from murmura.swarm.calls import Caller, Rates
 from murmura.swarm.calls.endpoints import Endpoint, Endpoints
 from murmura.swarm.files.manifests import FILES_SERVICE
-from tests.fakes.host import MemoryNetwork
+from testkit.fakes.host import MemoryNetwork
 
 _DIAL_S: Final = 10.0
 

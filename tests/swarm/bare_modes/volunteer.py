@@ -16,9 +16,6 @@ from typing import Any, Final, cast
 
 import trio
 
-from benchmarks.virtual.machine import TimedLearner, VirtualThread
-from benchmarks.virtual.swarm import run_virtually
-from benchmarks.week.disk import Disks
 from murmura.node.amendments.store import Store
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.identity import verify_signature
@@ -39,9 +36,12 @@ from murmura.swarm.learner.task import Batches, Evaluation, Task
 from murmura.swarm.mode import Progress, RunContext
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.resources import Resources
-from tests.fakes.directory import MemoryDht, MemoryDirectory
-from tests.fakes.host import MemoryNetwork
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.directory import MemoryDht, MemoryDirectory
+from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.signer import SeededSigner
+from testkit.virtual.machine import TimedLearner, VirtualThread
+from testkit.virtual.swarm import run_virtually
+from testkit.world.disk import Disks
 from tests.swarm.bare_modes.corpus import at_small_scale
 from tests.swarm.bare_modes.runs import Setting
 from tests.swarm.bare_modes.supply import Supply

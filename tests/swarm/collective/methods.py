@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from murmura.protocols.run import AdamWSpec
-from tests.attacks.defended import EARLIER
+from testkit.attacks.defended import EARLIER
 
 LEARNED = 0.8
 """The loss starts at 2.3."""

@@ -17,7 +17,7 @@ from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.errors import NonFiniteError
-from tests.swarm.collective.replicas import born
+from testkit.swarm.collective.replicas import born
 from tests.swarm.resident import Allocations, treat_as_large
 
 

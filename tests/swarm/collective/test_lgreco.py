@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 import torch
 
-from benchmarks.methods.plugins import load_example
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.swarm.collective.methods.layout import Fragments
 from murmura.swarm.hosting.flat import FlatLayout
+from testkit.swarm.example_methods import load_example
 
 lgreco = SimpleNamespace(**load_example("lgreco_method"))
 

@@ -6,13 +6,13 @@ from unittest import mock
 import pytest
 import trio
 
-from benchmarks.byzantine.malicious import Attack, Conspiracy, scaled
-from benchmarks.virtual.swarm import Machine, simulate
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.recipe import Cost
 from murmura.swarm.collective.defences.examination import Examination
-from tests.attacks.defended import EARLIER, assert_one_model
-from tests.attacks.small_run import small_run
+from testkit.attacks.defended import EARLIER, assert_one_model
+from testkit.attacks.malicious import Attack, Conspiracy, scaled
+from testkit.attacks.small_run import small_run
+from testkit.virtual.swarm import Machine, simulate
 from tests.swarm.collective.methods import FIRST_ORDER, LEARNED
 
 pytestmark = pytest.mark.trio

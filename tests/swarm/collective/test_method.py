@@ -10,7 +10,7 @@ from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.finite import require_finite
-from tests.swarm.collective.replicas import born
+from testkit.swarm.collective.replicas import born
 
 
 class Signs(OuterMethod):

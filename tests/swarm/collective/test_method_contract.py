@@ -8,9 +8,6 @@ from pathlib import Path
 import pytest
 import torch
 
-from benchmarks.byzantine.malicious import ATTACKS
-from benchmarks.methods.plugins import load_example
-from benchmarks.virtual.swarm import Machine, simulate
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.averaging.codecs import CODECS, codec_of_means, decode_untrusted
@@ -22,10 +19,13 @@ from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote
-from tests.attacks.defended import EARLIER, assert_one_model, attacked
-from tests.attacks.small_run import small_run
+from testkit.attacks.defended import EARLIER, assert_one_model, attacked
+from testkit.attacks.malicious import ATTACKS
+from testkit.attacks.small_run import small_run
+from testkit.swarm.collective.replicas import born
+from testkit.swarm.example_methods import load_example
+from testkit.virtual.swarm import Machine, simulate
 from tests.swarm.collective.methods import FIRST_ORDER, LEARNED, ONE_BYTE, SLOWLY_LEARNED
-from tests.swarm.collective.replicas import born
 
 pytestmark = pytest.mark.trio
 Median = load_example("median_method")["Median"]

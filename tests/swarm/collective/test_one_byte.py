@@ -10,8 +10,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import murmura
-from benchmarks.byzantine.malicious import ATTACKS, Attack, _wrap, noise
-from benchmarks.virtual.swarm import Machine, simulate
 from murmura.protocols.collective.one_byte import coefficients, seed_of
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.ids import PeerID
@@ -26,7 +24,9 @@ from murmura.swarm.learner.perturbation import Perturbation
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.tensors.wire import bytes_of, to_wire
 from murmura.swarm.whole_model.measure import measure
-from tests.attacks.defended import EARLIER, assert_one_model, attacked
+from testkit.attacks.defended import EARLIER, assert_one_model, attacked
+from testkit.attacks.malicious import ATTACKS, Attack, _wrap, noise
+from testkit.virtual.swarm import Machine, simulate
 from tests.swarm.collective.methods import ONE_BYTE, SLOWLY_LEARNED
 
 pytestmark = pytest.mark.trio

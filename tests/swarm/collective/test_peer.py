@@ -17,8 +17,8 @@ from murmura.swarm.calls import Caller, CallError
 from murmura.swarm.collective.defences.base import Defence
 from murmura.swarm.collective.peer import COLLECTIVE_SERVICE
 from murmura.swarm.collective.replica.history import History
-from tests.fakes.signer import SeededSigner
-from tests.swarm.collective.collective_peers import (
+from testkit.fakes.signer import SeededSigner
+from testkit.swarm.collective.collective_peers import (
     RUN,
     TASK,
     Scene,

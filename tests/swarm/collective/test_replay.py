@@ -6,13 +6,13 @@ import pytest
 import torch
 import trio
 
-from benchmarks.virtual.swarm import Machine, simulate
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.collective import replay
 from murmura.swarm.collective.replica.replica import Replica
-from tests.attacks.defended import EARLIER, assert_one_model
-from tests.swarm.collective.replicas import born
+from testkit.attacks.defended import EARLIER, assert_one_model
+from testkit.swarm.collective.replicas import born
+from testkit.virtual.swarm import Machine, simulate
 from tests.swarm.resident import treat_as_large
 
 

@@ -7,8 +7,8 @@ import torch
 
 from murmura.protocols.collective.fragments import Schedule
 from murmura.swarm.collective.replica.replica import Replica
-from tests.swarm.collective.collective_peers import RUN
-from tests.swarm.collective.replicas import SPEC, born
+from testkit.swarm.collective.collective_peers import RUN
+from testkit.swarm.collective.replicas import SPEC, born
 
 SCHEDULE = Schedule(SPEC.fragments, SPEC.local_steps, RUN.training.steps)
 

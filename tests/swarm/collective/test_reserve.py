@@ -2,8 +2,8 @@
 
 import pytest
 
-from benchmarks.methods.crowd import under_churn
-from tests.attacks.small_run import small_run
+from testkit.attacks.small_run import small_run
+from testkit.virtual.churn import under_churn
 
 pytestmark = pytest.mark.trio
 

@@ -1,10 +1,10 @@
 import pytest
 import torch
 
-from benchmarks.methods.plugins import load_example
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.swarm.collective.methods.layout import Fragments
 from murmura.swarm.hosting.flat import FlatLayout
+from testkit.swarm.example_methods import load_example
 
 BLOCK, KEPT, TopK, SparseLoCo = map(
     load_example("sparseloco_method").get, ("BLOCK", "KEPT", "TopK", "SparseLoCo")

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 import trio
 
-from benchmarks.virtual.swarm import Machine, simulate
 from murmura.protocols.collective.recipe import Cost
-from tests.attacks.defended import EARLIER
+from testkit.attacks.defended import EARLIER
+from testkit.virtual.swarm import Machine, simulate
 
 
 @pytest.mark.trio

@@ -11,8 +11,8 @@ from murmura.protocols.ids import PeerID
 from murmura.swarm.collective.assembly import choose_parts
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.whole_model.forecast import AUDIT_VECTORS
+from testkit.fakes.signer import SeededSigner
 from tests.attacks.swarm import RUN, TASK, Node, Swarm, play
-from tests.fakes.signer import SeededSigner
 
 pytestmark = pytest.mark.trio
 

@@ -15,7 +15,7 @@ from murmura.swarm.data.errors import ParserUnavailableError, UnreadableError
 from murmura.swarm.data.legacy.documents import read_documents
 from murmura.swarm.data.parser_process import Parser, _refuse
 from murmura.swarm.tokenizers.process import TokenizerProcess
-from tests.swarm.data.samples import docx
+from testkit.swarm.data.samples import docx
 
 pytestmark = [pytest.mark.process, pytest.mark.guard]
 

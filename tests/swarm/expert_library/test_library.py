@@ -5,7 +5,7 @@ import torch
 
 from murmura.swarm.expert_library.expert import BASE, Key
 from murmura.swarm.expert_library.merging import merge, merge_helpful, merge_nearest
-from tests.swarm.expert_library.library import Members, rows_of
+from testkit.swarm.expert_library.library import Members, rows_of
 
 
 @pytest.fixture(scope="module")

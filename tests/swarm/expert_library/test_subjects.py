@@ -7,7 +7,7 @@ import torch.nn.functional as F
 from murmura.swarm.expert_library.expert import BASE, Expert, Key
 from murmura.swarm.expert_library.features import features_of, router_of, tokens_of
 from murmura.swarm.expert_library.keys import questions_key
-from tests.swarm.expert_library.library import Members
+from testkit.swarm.expert_library.library import Members
 
 RULES = "Answer the visitor politely. Do not invent anything that you were not told. " * 3
 

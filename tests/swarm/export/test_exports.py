@@ -12,10 +12,10 @@ from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.model_files.folder import files_in
-from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.export.models import TOKENS, load, perturbed
-from tests.swarm.huggingface.families import write_family
-from tests.swarm.huggingface.folders import transformers
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.export.models import TOKENS, load, perturbed
+from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.folders import transformers
 
 
 @pytest.fixture

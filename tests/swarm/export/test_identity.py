@@ -12,7 +12,7 @@ from murmura.swarm.export.identity import model_hash
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.export.writing import write_export
 from murmura.swarm.mode_info import ExportOptions
-from tests.node.runs import write_right_run
+from testkit.node.runs import write_right_run
 
 STEPS = 10
 FINAL = {"a": torch.ones(2, 3), "b": torch.zeros(4)}

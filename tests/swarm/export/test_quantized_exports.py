@@ -11,8 +11,8 @@ from murmura.node.run.model import open_model
 from murmura.node.run.snapshot import snapshot_path
 from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.huggingface.network import WHOLE, build
-from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.huggingface.folders import make_folder, transformers
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.huggingface.folders import make_folder, transformers
 
 TOKENS = torch.arange(3, 23)[None]
 

@@ -12,9 +12,9 @@ import torch
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.model_files.folder import read_json
+from testkit.swarm.huggingface.folders import make_folder, transformers
+from testkit.swarm.huggingface.published import FAMILIES, make_published, update_json
 from tests.swarm.export.saving import export
-from tests.swarm.huggingface.folders import make_folder, transformers
-from tests.swarm.huggingface.published import FAMILIES, make_published, update_json
 from tests.swarm.huggingface.runs import TOKENS
 from tests.swarm.model_files.configs import ALIASED, KERNEL
 

@@ -13,7 +13,7 @@ from murmura.protocols.run import ByteTransformerSpec
 from murmura.swarm.export.single_file import ExportError, load_model, sample
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.pipeline.stage.model import HostedStage
-from tests.swarm.tiny import tensors_of, tiny_dataset, tiny_run
+from testkit.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 
 RUN = tiny_run(dtype="float32")
 

@@ -34,10 +34,10 @@ from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.resources import open_resources
 from murmura.swarm.tensors.wire import to_wire
-from tests import virtual_time
-from tests.fakes.host import MemoryNetwork
-from tests.fakes.signer import SeededSigner
-from tests.patience import PATIENCE_S
+from testkit import virtual_time
+from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.signer import SeededSigner
+from testkit.patience import PATIENCE_S
 
 RUN = RunSpec(
     name="tiny",

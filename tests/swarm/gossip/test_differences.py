@@ -24,7 +24,7 @@ from murmura.swarm.gossip.differences import DifferenceCodec, Link, Reference
 from murmura.swarm.gossip.forecast import forecast
 from murmura.swarm.gossip.peer import GOSSIP_SERVICE
 from murmura.swarm.tensors.wire import to_wire
-from tests.node.forecast.runs import run_of
+from testkit.node.forecast.runs import run_of
 from tests.swarm.gossip import gossip_peers
 
 PUSH = Push(epoch=1, sequence=1, part=0, layout=bytes(32), trained=0, averages=0)

@@ -15,7 +15,7 @@ from murmura.swarm.gossip.models import Models, Received
 from murmura.swarm.gossip.table import Table
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
-from tests.protocols.gossip.peers import peer
+from testkit.protocols.gossip.peers import peer
 
 ENGLISH = "dear friend the apples are ripe and geese fly south"
 FRENCH = "cher ami les pommes sont rouges et des oies volent"

@@ -35,11 +35,11 @@ from murmura.swarm.state.checkpoint_tensors import write_checkpoint
 from murmura.swarm.state.initial import StartMisfitError
 from murmura.swarm.state.part import PartFacts
 from murmura.swarm.state.start import checkpoints_for, whole_starts
-from tests.fakes.directory import MemoryDht
-from tests.fakes.host import MemoryNetwork
-from tests.fakes.keeper import NothingKept
-from tests.fakes.signer import SeededSigner
-from tests.patience import PATIENCE_S
+from testkit.fakes.directory import MemoryDht
+from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.keeper import NothingKept
+from testkit.fakes.signer import SeededSigner
+from testkit.patience import PATIENCE_S
 from tests.swarm.gossip.runs import RUN, TASK
 
 pytestmark = pytest.mark.trio

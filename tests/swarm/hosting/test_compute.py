@@ -12,7 +12,7 @@ import trio.testing
 
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.errors import BusyError, ClosedError
-from tests.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
 

@@ -19,8 +19,8 @@ from murmura.swarm.hosting.errors import ClosedError, StepInterruptedError
 from murmura.swarm.hosting.progress import Activity, advance, watch_layers
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
-from tests.patience import PATIENCE_S
-from tests.swarm.learner.runs import RUN
+from testkit.patience import PATIENCE_S
+from testkit.swarm.learner.runs import RUN
 
 X = torch.ones(1, 2)
 

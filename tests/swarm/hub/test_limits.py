@@ -6,7 +6,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from benchmarks.pretraining.local_hub import COMMIT, MODEL, NAME
 from murmura.node.cli.entry import run as cli
 from murmura.node.files.sharing import shard_exchange
 from murmura.node.host.clock import unix_s
@@ -22,7 +21,8 @@ from murmura.swarm.hub.client import HubClient
 from murmura.swarm.hub.errors import HubError
 from murmura.swarm.hub.repository import HubRepository
 from murmura.swarm.huggingface.hub import download, find_fetched, name_of
-from tests.node.nodes import open_world
+from testkit.fakes.local_hub import COMMIT, MODEL, NAME
+from testkit.node.nodes import open_world
 
 
 def read(client):

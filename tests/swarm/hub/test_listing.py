@@ -2,8 +2,8 @@
 
 import pytest
 
-from benchmarks.pretraining.local_hub import COMMIT, MODEL, published_hashes
 from murmura.swarm.hub.repository import HubRepository
+from testkit.fakes.local_hub import COMMIT, MODEL, published_hashes
 
 
 @pytest.mark.parametrize("uses_token", [False, True])

@@ -4,10 +4,10 @@ from email.utils import formatdate
 
 import pytest
 
-from benchmarks.pretraining.local_hub import COMMIT, MODEL
 from murmura.swarm.hub.client import HubClient
 from murmura.swarm.hub.errors import HubError
 from murmura.swarm.hub.repository import HubRepository
+from testkit.fakes.local_hub import COMMIT, MODEL
 
 LIMITED = {"RateLimit": '"resolvers";r=0;t=250'}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from tests.swarm.huggingface.folders import SIZES, transformers
+from testkit.swarm.huggingface.folders import SIZES, transformers
 
 ARCHITECTURES = [
     "llama",

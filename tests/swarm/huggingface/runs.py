@@ -11,8 +11,8 @@ import torch
 from murmura.protocols.run import HuggingFaceSpec, RunSpec, TrainingSpec
 from murmura.protocols.run.spec import run_from_plain
 from murmura.swarm.huggingface.opening import describe
+from testkit.swarm.huggingface.folders import VOCABULARY
 from tests.swarm.data.legacy.documents import documents
-from tests.swarm.huggingface.folders import VOCABULARY
 
 TOKENS = torch.randint(3, VOCABULARY, (2, 24), generator=torch.Generator().manual_seed(0))
 

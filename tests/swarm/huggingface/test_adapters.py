@@ -23,9 +23,9 @@ from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
-from tests.node.serving.server import opened
-from tests.swarm.huggingface.families import write_family
-from tests.swarm.huggingface.folders import make_folder, transformers, write_letters
+from testkit.node.serving.server import opened
+from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.folders import make_folder, transformers, write_letters
 from tests.swarm.huggingface.runs import TOKENS, run_with, spec_of
 
 ABOUT = {"run": "letters", "run_id": "0" * 64, "step": 40}

@@ -15,9 +15,9 @@ from murmura.swarm.huggingface.loss import example_losses
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.models import attention
 from murmura.swarm.models.cut import Cut
-from tests.swarm.huggingface.current import write_current
-from tests.swarm.huggingface.families import write_family
-from tests.swarm.huggingface.matrix import CURRENT
+from testkit.swarm.huggingface.current import write_current
+from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.matrix import CURRENT
 
 LENGTH = 45
 TOKENS = torch.randint(3, 200, (2, LENGTH), generator=torch.Generator().manual_seed(0)).int()

@@ -5,7 +5,7 @@ from murmura.node.create.choices import Choices
 from murmura.node.create.model_folder import ModelFolder
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.causality import check_causal
-from tests.swarm.huggingface.families import write_tokenizer
+from testkit.swarm.huggingface.families import write_tokenizer
 
 
 @pytest.mark.sampled

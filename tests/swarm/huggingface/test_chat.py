@@ -18,8 +18,8 @@ from murmura.swarm.huggingface.chat import template_of
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.learner.task import TextTask, open_task
 from murmura.swarm.pipeline.trainer.data import load_dataset
-from tests.swarm.data.legacy.runs import legacy_run_file, turns_of
-from tests.swarm.huggingface.folders import make_folder, transformers
+from testkit.swarm.data.legacy.runs import legacy_run_file, turns_of
+from testkit.swarm.huggingface.folders import make_folder, transformers
 
 CHATML = (
     "{% if messages[0].role != 'system' %}{{ '<|im_start|>system\nBe kind.<|im_end|>\n' }}{% endif %}"

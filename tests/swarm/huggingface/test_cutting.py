@@ -18,8 +18,8 @@ from murmura.swarm.huggingface.cutting import check_cut
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.models.cut import cut_for, cut_of
+from testkit.swarm.huggingface.folders import VOCABULARY, make_folder
 from tests.swarm.huggingface.architectures import ARCHITECTURES, folder_of
-from tests.swarm.huggingface.folders import VOCABULARY, make_folder
 
 TOKENS = torch.randint(3, VOCABULARY, (2, 17), generator=torch.Generator().manual_seed(0))
 

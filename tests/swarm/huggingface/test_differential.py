@@ -12,10 +12,10 @@ from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.pipeline.trainer.data import load_dataset
-from tests.swarm.data.corpus.runs import new
-from tests.swarm.huggingface.families import FAMILIES, write_family
-from tests.swarm.huggingface.folders import transformers
-from tests.swarm.huggingface.gradients import (
+from testkit.swarm.data.corpus.runs import new
+from testkit.swarm.huggingface.families import FAMILIES, write_family
+from testkit.swarm.huggingface.folders import transformers
+from testkit.swarm.huggingface.gradients import (
     QUESTION,
     assert_equal,
     library_examples,

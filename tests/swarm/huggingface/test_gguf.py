@@ -15,8 +15,8 @@ from murmura.swarm.huggingface.network import build_whole
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.model_files.folder import GGUF_SUFFIX, read_json
 from murmura.swarm.tokenizers.loading import open_tokenizer
+from testkit.swarm.huggingface.folders import LETTER, SIZES, make_folder
 from tests.swarm.export.saving import export
-from tests.swarm.huggingface.folders import LETTER, SIZES, make_folder
 from tests.swarm.huggingface.runs import TOKENS
 
 gguf = pytest.importorskip("gguf", reason="the extra `huggingface` is not installed")

@@ -12,12 +12,12 @@ from murmura.swarm.huggingface.frozen import FrozenWeight
 from murmura.swarm.huggingface.loading import ModelTooLargeError, Target
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.inference.model import RequestError
-from tests.swarm.data.corpus.runs import new
-from tests.swarm.export.models import perturbed
-from tests.swarm.huggingface.current import write_current
-from tests.swarm.huggingface.gradients import write_data
-from tests.swarm.huggingface.logits import PROMPT, logits_of
-from tests.swarm.huggingface.matrix import CURRENT
+from testkit.swarm.data.corpus.runs import new
+from testkit.swarm.export.models import perturbed
+from testkit.swarm.huggingface.current import write_current
+from testkit.swarm.huggingface.gradients import write_data
+from testkit.swarm.huggingface.logits import PROMPT, logits_of
+from testkit.swarm.huggingface.matrix import CURRENT
 
 NAMES = [pytest.param(name, marks=() if name == "llama" else pytest.mark.slow) for name in CURRENT]
 

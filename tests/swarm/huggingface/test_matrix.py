@@ -16,17 +16,17 @@ from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.models.cut import Cut
-from tests.swarm.data.corpus.runs import new
-from tests.swarm.export.models import TOKENS, perturbed
-from tests.swarm.huggingface.current import auto_class, write_current
-from tests.swarm.huggingface.folders import transformers
-from tests.swarm.huggingface.gradients import (
+from testkit.swarm.data.corpus.runs import new
+from testkit.swarm.export.models import TOKENS, perturbed
+from testkit.swarm.huggingface.current import auto_class, write_current
+from testkit.swarm.huggingface.folders import transformers
+from testkit.swarm.huggingface.gradients import (
     library_examples,
     library_gradients,
     pipeline_gradients,
     write_data,
 )
-from tests.swarm.huggingface.matrix import CURRENT, ENCODERS, NO_PIPELINE
+from testkit.swarm.huggingface.matrix import CURRENT, ENCODERS, NO_PIPELINE
 
 pytestmark = pytest.mark.slow
 ANSWER_TOKENS = 40

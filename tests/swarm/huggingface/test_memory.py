@@ -21,8 +21,8 @@ from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.models import footprint
 from murmura.swarm.models.cut import cut_of
 from murmura.swarm.models.footprint import frozen_bytes, trained_parameters, whole
-from tests.swarm.huggingface.families import FAMILIES, write_family
-from tests.swarm.huggingface.folders import transformers
+from testkit.swarm.huggingface.families import FAMILIES, write_family
+from testkit.swarm.huggingface.folders import transformers
 
 ARCHITECTURES = list({family.model_type: name for name, family in FAMILIES.items()}.values())
 ABOUT = {"run": "r", "run_id": "0", "step": 1}

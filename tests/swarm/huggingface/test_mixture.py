@@ -14,10 +14,10 @@ from murmura.swarm.huggingface.opening import check_config
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.learner.batch import sequence_losses, tensors_of
 from murmura.swarm.pipeline.trainer.data import load_dataset
-from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.huggingface.families import write_family
-from tests.swarm.huggingface.folders import LETTER, transformers
-from tests.swarm.huggingface.gradients import assert_equal, pipeline_gradients
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.folders import LETTER, transformers
+from testkit.swarm.huggingface.gradients import assert_equal, pipeline_gradients
 
 LETTERS = [{"text": f"{number}. {LETTER}"} for number in range(60)]
 SIZE = 120_000

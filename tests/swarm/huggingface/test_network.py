@@ -19,8 +19,8 @@ from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import TextTask, open_task
 from murmura.swarm.model_files.config import open_config
+from testkit.swarm.huggingface.folders import make_folder, transformers, write_letters
 from tests.swarm.data.legacy.documents import documents
-from tests.swarm.huggingface.folders import make_folder, transformers, write_letters
 from tests.swarm.huggingface.runs import TOKENS, run_with, spec_of
 
 

@@ -9,7 +9,7 @@ from murmura.swarm.huggingface.causal_lm import WHOLE
 from murmura.swarm.huggingface.loading import Target, load_whole
 from murmura.swarm.huggingface.network import build
 from murmura.swarm.huggingface.opening import describe
-from tests.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.families import write_family
 
 
 @pytest.mark.parametrize(("differs", "rank"), [(True, 0), (True, 2), (False, 0)])

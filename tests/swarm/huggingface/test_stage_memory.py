@@ -12,7 +12,7 @@ from murmura.swarm.huggingface import frozen
 from murmura.swarm.huggingface.network import build
 from murmura.swarm.huggingface.opening import describe, stage_outline
 from murmura.swarm.models.cut import cut_of
-from tests.swarm.huggingface.folders import make_folder
+from testkit.swarm.huggingface.folders import make_folder
 
 pytestmark = pytest.mark.slow
 

@@ -6,9 +6,9 @@ from murmura.node.errors import ConfigError
 from murmura.node.run.file import check_data
 from murmura.swarm.huggingface.opening import stage_outline
 from murmura.swarm.models.footprint import Activations, trained_parameters, whole
-from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.huggingface.current import write_current
-from tests.swarm.huggingface.families import write_family
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.huggingface.current import write_current
+from testkit.swarm.huggingface.families import write_family
 
 
 def check(folder, targets, stages):

@@ -13,7 +13,7 @@ from murmura.swarm.inference.completion import Completion
 from murmura.swarm.inference.sampling import Sampler, Sampling
 from murmura.swarm.inference.stop_sequences import StopSequences
 from murmura.swarm.tokenizers.loading import open_tokenizer
-from tests.swarm.huggingface.families import write_family, write_tokenizer
+from testkit.swarm.huggingface.families import write_family, write_tokenizer
 
 
 @given(

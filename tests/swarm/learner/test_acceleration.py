@@ -16,9 +16,9 @@ from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
 from murmura.swarm.huggingface import causal_lm, fused
 from murmura.swarm.learner import acceleration, learner
 from murmura.swarm.learner.task import open_task
-from tests.swarm.data.corpus.runs import new
-from tests.swarm.huggingface.families import write_family
-from tests.swarm.huggingface.gradients import write_data
+from testkit.swarm.data.corpus.runs import new
+from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.gradients import write_data
 
 ALL = Speedups(fused=True, cpu_bfloat16=True, compile=True)
 

@@ -12,7 +12,7 @@ from murmura.protocols.run import RunSpec, run_from_plain
 from murmura.swarm.data.legacy.sampler import TokenStream
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import Batch, Task, TextTask, open_task
-from tests.swarm.learner.runs import PLAIN, RUN
+from testkit.swarm.learner.runs import PLAIN, RUN
 
 
 class SmallDevice:

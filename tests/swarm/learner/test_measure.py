@@ -10,7 +10,7 @@ import pytest
 from murmura.protocols.run import run_from_plain
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.whole_model import measure as module
-from tests.swarm.learner.runs import PLAIN
+from testkit.swarm.learner.runs import PLAIN
 
 
 @pytest.mark.parametrize(("seconds_of_a_sample", "most"), [(1.0, 2), (1e-3, 96)])

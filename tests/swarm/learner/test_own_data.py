@@ -28,8 +28,8 @@ from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.model import Correction
 from murmura.swarm.learner.personal import personalize
 from murmura.swarm.learner.task import open_task
-from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.huggingface.folders import make_folder
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.huggingface.folders import make_folder
 
 RUN = {"name": "own", "mode": "collective", "data": {"kind": "own"}}
 MODEL = {"layers": 1, "width": 8, "heads": 1, "context": 16}

@@ -21,9 +21,9 @@ from murmura.swarm.learner.task import open_task
 from murmura.swarm.learner.workers import group, pool, team
 from murmura.swarm.learner.workers.opening import open_learner
 from murmura.swarm.learner.workers.shares import Shares
-from tests.node.processes import REPOSITORY
-from tests.patience import PATIENCE_S
-from tests.swarm.learner.runs import RUN
+from testkit.node.processes import REPOSITORY
+from testkit.patience import PATIENCE_S
+from testkit.swarm.learner.runs import RUN
 
 
 @given(st.lists(st.integers(1, 500), max_size=40), st.integers(1, 8))
@@ -99,8 +99,8 @@ def test_three_devices_take_the_steps_of_one(learner_on, batch):
 @pytest.mark.process
 @pytest.mark.parametrize("bits", [0, 16, 4], ids=["full", "lora", "qlora"])
 def test_two_devices_compute_the_gradient_and_validation_loss_of_one(learner_on, tmp_path, bits):
-    from tests.node.pretrained_runs import write_run
-    from tests.swarm.huggingface.folders import make_folder
+    from testkit.node.pretrained_runs import write_run
+    from testkit.swarm.huggingface.folders import make_folder
 
     make_folder(tmp_path / "model", hidden_size=64)
     run = read_run_file(write_run(tmp_path, "collective", rank=4 if bits else 0))

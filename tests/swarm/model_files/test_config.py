@@ -14,8 +14,8 @@ from murmura.swarm.huggingface.network import build_whole
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.model_files.config import open_config
-from tests.swarm.huggingface.folders import make_folder, transformers
-from tests.swarm.huggingface.published import FAMILIES, make_published, update_json
+from testkit.swarm.huggingface.folders import make_folder, transformers
+from testkit.swarm.huggingface.published import FAMILIES, make_published, update_json
 from tests.swarm.huggingface.runs import TOKENS
 from tests.swarm.model_files.configs import ALIASED, KERNEL
 

@@ -10,7 +10,7 @@ import pytest
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.model_files.extra import needs_extra
-from tests.swarm.huggingface.folders import make_folder
+from testkit.swarm.huggingface.folders import make_folder
 
 AT_ONCE = """
 import sys

@@ -16,7 +16,7 @@ from murmura.swarm.huggingface.opening import check_model, describe, stage_outli
 from murmura.swarm.model_files import limits
 from murmura.swarm.tokenizers import process as tokenizer_process
 from murmura.swarm.tokenizers.loading import load_tokenizer, open_tokenizer
-from tests.swarm.huggingface.folders import VOCABULARY, make_folder, transformers
+from testkit.swarm.huggingface.folders import VOCABULARY, make_folder, transformers
 
 NEO = {"kind": "gpt_neo", "num_layers": 3, "attention_types": [[["global"], 3]]}
 

@@ -15,8 +15,8 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.hub import download
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.model_files.offline import offline
+from testkit.swarm.huggingface.folders import make_folder
 from tests.swarm.export.saving import export
-from tests.swarm.huggingface.folders import make_folder
 
 hub = pytest.importorskip("huggingface_hub")
 

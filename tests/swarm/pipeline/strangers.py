@@ -25,9 +25,9 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.calls import Answer, Caller, CallError
 from murmura.swarm.tensors.wire import to_wire
-from tests.fakes.signer import SeededSigner
-from tests.swarm.pipeline.small_swarm import SmallSwarm, SwarmNode, open_swarm, small_run
-from tests.swarm.tiny import tensors_of, tiny_dataset
+from testkit.fakes.signer import SeededSigner
+from testkit.swarm.pipeline.small_swarm import SmallSwarm, SwarmNode, open_swarm, small_run
+from testkit.swarm.tiny import tensors_of, tiny_dataset
 
 _SEED = 1000
 

@@ -9,9 +9,9 @@ import trio
 from murmura.protocols.pipeline.messages import Announcement, encode_announcement
 from murmura.protocols.records import run_key
 from murmura.swarm.pipeline.announcing import ANNOUNCEMENTS_TOPIC
-from tests import virtual_time
-from tests.fakes.signer import SeededSigner
-from tests.swarm.pipeline.small_swarm import SmallSwarm, open_swarm, small_run
+from testkit import virtual_time
+from testkit.fakes.signer import SeededSigner
+from testkit.swarm.pipeline.small_swarm import SmallSwarm, open_swarm, small_run
 
 
 def run(scenario: Callable[[SmallSwarm], Awaitable[None]]) -> None:

@@ -26,8 +26,8 @@ from murmura.swarm.pipeline.reduction import all_reduce as reduction
 from murmura.swarm.pipeline.stage import state as stage_state
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import parameter_specs
-from tests import virtual_time
-from tests.swarm.pipeline.small_swarm import open_swarm, small_run
+from testkit import virtual_time
+from testkit.swarm.pipeline.small_swarm import open_swarm, small_run
 
 pytestmark = pytest.mark.trio
 

@@ -8,10 +8,10 @@ import torch
 from murmura.protocols.pipeline.calls import DirectCall, WorkCall
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.schema import decode, encode
-from tests import virtual_time
-from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.huggingface.families import write_family
-from tests.swarm.pipeline.small_swarm import open_swarm, small_run
+from testkit import virtual_time
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.pipeline.small_swarm import open_swarm, small_run
 from tests.swarm.pipeline.strangers import Stranger, stranger_at
 
 

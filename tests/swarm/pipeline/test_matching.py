@@ -7,9 +7,9 @@ import pytest
 
 from murmura.protocols.pipeline.matching import Rating, moves_by_speed
 from murmura.protocols.pipeline.view import Member
-from tests import virtual_time
-from tests.fakes.signer import SeededSigner
-from tests.swarm.pipeline.small_swarm import open_swarm, small_run
+from testkit import virtual_time
+from testkit.fakes.signer import SeededSigner
+from testkit.swarm.pipeline.small_swarm import open_swarm, small_run
 
 MEMBERS = [Member(SeededSigner(stage).peer_id, 0, stage, 0) for stage in range(3)]
 

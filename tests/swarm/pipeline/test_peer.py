@@ -32,8 +32,8 @@ from murmura.protocols.schema import encode
 from murmura.protocols.state_calls import StateCall
 from murmura.swarm.calls import CallError
 from murmura.swarm.pipeline.stage.state import StageState
-from tests import virtual_time
-from tests.swarm.pipeline.small_swarm import open_swarm, small_run
+from testkit import virtual_time
+from testkit.swarm.pipeline.small_swarm import open_swarm, small_run
 from tests.swarm.pipeline.strangers import STRANGER_ID, Stranger, stranger_at
 
 pytestmark = pytest.mark.trio

@@ -7,8 +7,8 @@ import dataclasses
 import pytest
 
 from murmura.swarm.pipeline.stage.throughput import PassTimes
-from tests import virtual_time
-from tests.swarm.pipeline.small_swarm import open_swarm, small_run
+from testkit import virtual_time
+from testkit.swarm.pipeline.small_swarm import open_swarm, small_run
 
 pytestmark = pytest.mark.trio
 

@@ -26,10 +26,10 @@ from murmura.swarm.pipeline.stage.throughput import PassTotals, StepMeter
 from murmura.swarm.state.best import BestStore
 from murmura.swarm.state.portable import adopt_best, best_tensors, portable_state, read_state
 from murmura.swarm.state.tensor_file import TensorReader
-from tests import virtual_time
-from tests.fakes.signer import SeededSigner
-from tests.swarm.pipeline.small_swarm import open_swarm, small_run
-from tests.swarm.tiny import tiny_run
+from testkit import virtual_time
+from testkit.fakes.signer import SeededSigner
+from testkit.swarm.pipeline.small_swarm import open_swarm, small_run
+from testkit.swarm.tiny import tiny_run
 
 PEERS = [SeededSigner(seed).peer_id for seed in range(6)]
 RUN = tiny_run(microbatches=48)

@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference
-from tests.swarm.tiny import tiny_dataset, tiny_run
+from testkit.swarm.tiny import tiny_dataset, tiny_run
 
 
 def test_the_reference_learns_and_reports_at_the_asked_steps() -> None:

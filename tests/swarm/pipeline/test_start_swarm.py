@@ -9,10 +9,10 @@ import torch
 import trio
 
 from murmura.protocols.pipeline.settings import pipeline_of
-from tests import virtual_time
-from tests.fakes.host import MemoryNetwork
-from tests.swarm.pipeline.small_swarm import SmallSwarm, small_run
-from tests.swarm.pipeline.stage.starts import new_run, old_run, trained, write_old
+from testkit import virtual_time
+from testkit.fakes.host import MemoryNetwork
+from testkit.swarm.pipeline.small_swarm import SmallSwarm, small_run
+from testkit.swarm.pipeline.stage.starts import new_run, old_run, trained, write_old
 
 
 def test_a_prolonged_run_counts_on_in_another_split_and_fetches_what_is_not_here(

@@ -20,8 +20,8 @@ from murmura.swarm.pipeline.export import export_run
 from murmura.swarm.pipeline.reference import parameter_difference
 from murmura.swarm.pipeline.stage import model as hosted_stage
 from murmura.swarm.state.snapshot import Snapshot
-from tests import virtual_time
-from tests.swarm.pipeline.small_swarm import (
+from testkit import virtual_time
+from testkit.swarm.pipeline.small_swarm import (
     Point,
     SmallSwarm,
     SwarmNode,

@@ -2,9 +2,9 @@ import functools
 
 import pytest
 
-from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.export.gguf.exports import write_mixture
-from tests.swarm.huggingface.families import write_family
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.export.gguf.exports import write_mixture
+from testkit.swarm.huggingface.families import write_family
 
 
 @pytest.fixture(scope="package")

@@ -20,8 +20,8 @@ from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.rehearsal.divergence import divergence, soft_labels_of
 from murmura.swarm.rehearsal.rows import rehearsed_rows, turn_at
 from murmura.swarm.rehearsal.variation import varied_examples
-from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.huggingface.current import write_current
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.huggingface.current import write_current
 from tests.swarm.rehearsal.runs import rehearsing
 
 RANKS = [2, pytest.param(0, marks=pytest.mark.slow)]

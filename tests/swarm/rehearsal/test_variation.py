@@ -6,8 +6,8 @@ import pytest
 from murmura.swarm.kinds.opening import open_text
 from murmura.swarm.rehearsal.variation import generic_openings, varied_examples, vary
 from murmura.swarm.tokenizers.loading import load_tokenizer
-from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.huggingface.families import FAMILIES, write_family
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.huggingface.families import FAMILIES, write_family
 from tests.swarm.rehearsal.runs import rehearsing
 
 POSITIONS = range(60)

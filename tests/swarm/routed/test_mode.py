@@ -14,7 +14,7 @@ from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.routed import training
 from murmura.swarm.whole_model.local_training import LocalTraining
-from tests.node.losses import EXPLODED, inject_loss
+from testkit.node.losses import EXPLODED, inject_loss
 from tests.swarm.bare_modes.routed_member import SETTLE_S, STEP_S, Member
 from tests.swarm.bare_modes.routed_run import STEPS, setting_of
 from tests.swarm.bare_modes.volunteer import in_world

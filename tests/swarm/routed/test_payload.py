@@ -7,8 +7,8 @@ import pytest
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.swarm.routed.payload import PayloadFormat
-from tests.swarm.data.corpus.runs import new
-from tests.swarm.huggingface.folders import make_folder, write_letters
+from testkit.swarm.data.corpus.runs import new
+from testkit.swarm.huggingface.folders import make_folder, write_letters
 
 
 @pytest.fixture(scope="module")

@@ -11,10 +11,10 @@ from murmura.swarm.huggingface import cutting
 from murmura.swarm.huggingface.decoding import DecoderCache
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.kinds.models.registry import build_stage
+from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.folders import transformers
+from testkit.swarm.staged_inference.decoding import TOKENS, check
 from tests.swarm.huggingface.architectures import ARCHITECTURES, folder_of
-from tests.swarm.huggingface.families import write_family
-from tests.swarm.huggingface.folders import transformers
-from tests.swarm.staged_inference.decoding import TOKENS, check
 
 
 @pytest.mark.parametrize("link", [None, LinkSpec(width=24, stages=3)])

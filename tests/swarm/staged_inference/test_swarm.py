@@ -31,9 +31,9 @@ from murmura.swarm.pipeline.services import wire_of
 from murmura.swarm.staged_inference.client import ANSWERS_MAX
 from murmura.swarm.staged_inference.samples import Samples
 from murmura.swarm.tensors.wire import from_wire, to_wire
-from tests import virtual_time
-from tests.swarm.pipeline.small_swarm import open_swarm, small_run
-from tests.swarm.tiny import tiny_dataset, tiny_text
+from testkit import virtual_time
+from testkit.swarm.pipeline.small_swarm import open_swarm, small_run
+from testkit.swarm.tiny import tiny_dataset, tiny_text
 
 TEXT = list(b"swarm peer")
 

@@ -27,7 +27,7 @@ from murmura.swarm.state.checkpoint import (
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
 from murmura.swarm.state.part import PartFacts
 from murmura.swarm.state.snapshot import expected_specs
-from tests.swarm.tiny import tiny_run
+from testkit.swarm.tiny import tiny_run
 
 RUN = tiny_run(dtype="float32").run_id
 OTHER_RUN = tiny_run(dtype="float64").run_id

@@ -26,9 +26,9 @@ from murmura.swarm.state.checkpoint_tensors import load_checkpoint, write_checkp
 from murmura.swarm.state.part import Part, PartFacts
 from murmura.swarm.state.snapshot import Snapshot, expected_specs
 from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots
-from tests.fakes.host import MemoryNetwork
-from tests.fakes.signer import SeededSigner
-from tests.node.run.checkpointing import COMPUTE, RUN, with_checkpoints
+from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.signer import SeededSigner
+from testkit.node.run.checkpointing import COMPUTE, RUN, with_checkpoints
 from tests.swarm.resident import grows_less_than, treat_as_large
 
 DONOR, JOINER = SeededSigner(1).peer_id, SeededSigner(2).peer_id

@@ -16,7 +16,7 @@ from murmura.protocols.schema import encode
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.state.manifest import Manifest, manifest_untrusted
 from murmura.swarm.state.snapshot import Restore, Snapshot, expected_specs
-from tests.swarm.tiny import tiny_run
+from testkit.swarm.tiny import tiny_run
 
 CHUNK_BYTES = 4096
 

@@ -27,11 +27,11 @@ from murmura.swarm.state.initial import InitialState
 from murmura.swarm.state.manifest import NamedSpec
 from murmura.swarm.state.snapshot import Snapshot
 from murmura.swarm.state.start_calls import START_SERVICE, StartFile, StartReply
-from tests import virtual_time
-from tests.fakes.host import MemoryNetwork
-from tests.fakes.signer import SeededSigner
-from tests.patience import PATIENCE_S
-from tests.swarm.pipeline.stage.starts import new_run, old_run, specs_of, trained, write_old
+from testkit import virtual_time
+from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.signer import SeededSigner
+from testkit.patience import PATIENCE_S
+from testkit.swarm.pipeline.stage.starts import new_run, old_run, specs_of, trained, write_old
 
 pytestmark = pytest.mark.trio
 

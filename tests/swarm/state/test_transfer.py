@@ -20,9 +20,9 @@ from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.state import chunks
 from murmura.swarm.state.snapshot import Snapshot, expected_specs
 from murmura.swarm.state.transfer import Fetch, FetchedState, FetchError
-from tests.fakes.host import MemoryNetwork
-from tests.fakes.signer import SeededSigner
-from tests.patience import PATIENCE_S
+from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.signer import SeededSigner
+from testkit.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
 

@@ -25,8 +25,8 @@ from murmura.node.host.limits import raise_descriptor_limit
 from murmura.node.host.node_user import node_user
 from murmura.node.host.paths import temporary_root
 from murmura.swarm.system import calls, readings
-from tests.node.processes import REPOSITORY
-from tests.patience import PATIENCE_S
+from testkit.node.processes import REPOSITORY
+from testkit.patience import PATIENCE_S
 from tests.without_linux import F_FULLFSYNC, remove_linux
 
 LINUX_ONLY = re.compile(

@@ -32,7 +32,7 @@ from murmura.swarm.tensors.wire import to_wire
 from murmura.swarm.verification.kept import DOUBT, TOLERANCE, Kept
 from murmura.swarm.verification.signed import SignedPlaces
 from murmura.swarm.verification.verifier import Verifier
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.signer import SeededSigner
 from tests.swarm.averaging.group import RUN, Group, done, play, vectors_for
 
 pytestmark = pytest.mark.trio

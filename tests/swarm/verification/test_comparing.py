@@ -19,7 +19,7 @@ from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.tensors.wire import bytes_of, to_wire
 from murmura.swarm.verification.comparing import Comparing
 from murmura.swarm.verification.kept import Kept
-from tests import virtual_time
+from testkit import virtual_time
 from tests.protocols.verification.group import Group
 from tests.swarm.averaging.group import vectors_for
 

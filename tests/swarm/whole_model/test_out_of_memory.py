@@ -6,7 +6,7 @@ import trio
 
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.whole_model.out_of_memory import memory_problem
-from tests.node.collective_runs import RUN, play, train, until
+from testkit.node.collective_runs import RUN, play, train, until
 
 GOSSIP = RUN.partition("[collective]")[0].replace("collective", "gossip")
 

@@ -13,7 +13,7 @@ from murmura.node.run.checkpoints import Checkpoints
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote
-from tests.node.run.checkpointing import COMPUTE
+from testkit.node.run.checkpointing import COMPUTE
 from tests.swarm.gossip.runs import RUN, TASK
 
 pytestmark = pytest.mark.trio

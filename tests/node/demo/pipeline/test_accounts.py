@@ -6,7 +6,7 @@ import dataclasses
 
 from murmura.node.demo.scenarios.pipeline.accounts import audit, counted_by, merge_journals
 from murmura.protocols.pipeline.view import Record
-from tests.node.demo.pipeline.records import PEERS, Log, members
+from testkit.node.demo.pipeline.records import PEERS, Log, members
 
 A, B, C, D = PEERS[:4]
 EXPECTED = {1: [0, 1, 2, 3], 2: [0, 1, 2, 3]}

@@ -7,7 +7,7 @@ import torch
 
 from murmura.node.demo.scenarios.pipeline import planted
 from murmura.swarm.pipeline.stage.model import HostedStage
-from tests.swarm.tiny import tensors_of, tiny_dataset, tiny_run
+from testkit.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 
 
 def test_one_microbatch_is_added_twice_and_the_books_stay_in_order(

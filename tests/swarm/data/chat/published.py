@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.swarm.huggingface.folders import transformers
+from testkit.swarm.huggingface.folders import transformers
 
 if (_TRL := importlib.util.find_spec("trl")) is None:
     pytest.skip("needs the extra `benchmarks`", allow_module_level=True)

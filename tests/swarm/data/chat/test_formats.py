@@ -21,9 +21,9 @@ from murmura.swarm.data.chat.render import (
 from murmura.swarm.data.chat.template import Template
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Conversation, Message, ToolCall
+from testkit.swarm.huggingface.families import FAMILIES, write_tokenizer
+from testkit.swarm.huggingface.folders import transformers
 from tests.swarm.data.chat.samples import KINDS, sample
-from tests.swarm.huggingface.families import FAMILIES, write_tokenizer
-from tests.swarm.huggingface.folders import transformers
 
 NAMES = (*(name for name in FAMILIES if name != "gpt2"), "labelled", "bare")
 TOOL_KINDS = ("tools", "parallel", "mixed")

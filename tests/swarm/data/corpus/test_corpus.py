@@ -18,11 +18,11 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.kinds.data.registry import data_kind
 from murmura.swarm.kinds.opening import open_text
 from murmura.swarm.learner.task import open_task
-from tests.node.owners import security_table
-from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.data.legacy.runs import legacy_run_file
-from tests.swarm.huggingface.families import write_family
-from tests.swarm.huggingface.folders import transformers
+from testkit.node.owners import security_table
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.data.legacy.runs import legacy_run_file
+from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.folders import transformers
 
 
 @pytest.fixture(scope="module")

@@ -8,9 +8,9 @@ from murmura.node.amendments.drafting import Drafter, Request
 from murmura.node.amendments.store import Store
 from murmura.protocols.run.security import SecuritySpec
 from murmura.swarm.kinds.opening import open_text
-from tests.fakes.signer import SeededSigner
-from tests.swarm.data.corpus.runs import faq, new, write_rows
-from tests.swarm.huggingface.folders import make_folder
+from testkit.fakes.signer import SeededSigner
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.huggingface.folders import make_folder
 
 OWNER = SeededSigner(1).peer_id
 

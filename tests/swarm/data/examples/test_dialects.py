@@ -18,7 +18,7 @@ from murmura.swarm.data.examples.layout import Layout
 from murmura.swarm.data.examples.row import Row
 from murmura.swarm.data.number_formats import formatted
 from murmura.swarm.kinds.opening import text_mismatch
-from tests.swarm.data.examples.helpers import QA, jsonl, read, sketches, write
+from testkit.swarm.data.examples.helpers import QA, jsonl, read, sketches, write
 
 QUICK = settings(max_examples=50, derandomize=True, deadline=None)
 CHOICES = ["bell", "saddle", "wheel"]

@@ -16,8 +16,8 @@ from murmura.swarm.data.examples import json_scanner, passages
 from murmura.swarm.data.examples.grids import csv_rows
 from murmura.swarm.data.examples.json_rows import json_rows
 from murmura.swarm.data.examples.layout import Layouts
-from tests.swarm.data.examples.helpers import QA, jsonl, read, sketches, write
-from tests.swarm.data.samples import docx
+from testkit.swarm.data.examples.helpers import QA, jsonl, read, sketches, write
+from testkit.swarm.data.samples import docx
 
 CSV = 'question,answer\nQ,"é\nb"\nQ,A\n'
 ROWS = [QA | {"answer": "é\nb"}, QA]

@@ -14,7 +14,7 @@ from murmura.node.host.config import NodeConfig
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.hub import locate
 from murmura.swarm.huggingface.hub import download
-from tests.swarm.data.examples.helpers import CARD, QA, jsonl, read
+from testkit.swarm.data.examples.helpers import CARD, QA, jsonl, read
 
 constants = pytest.importorskip("huggingface_hub.constants")
 COMMIT = "c" * 40

@@ -11,7 +11,7 @@ from murmura.protocols.run.data import ColumnsSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import ToolCall
 from murmura.swarm.data.examples.prepared import line_of, read_prepared
-from tests.swarm.data.examples.helpers import QA, jsonl, read, sketches, write
+from testkit.swarm.data.examples.helpers import QA, jsonl, read, sketches, write
 
 S = {"role": "system", "content": "S"}
 U = {"role": "user", "content": "Q"}

@@ -6,7 +6,7 @@ from murmura.node.cli.commands.new import run_file_for
 from murmura.node.run.file import read_run_file
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.kinds.opening import text_mismatch
-from tests.swarm.data.examples.helpers import CARD, QA, jsonl, read, write
+from testkit.swarm.data.examples.helpers import CARD, QA, jsonl, read, write
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from murmura.swarm.data.errors import DataError, DataMismatchError
 from murmura.swarm.data.legacy.documents import Documents, read_documents
 from murmura.swarm.data.legacy.text import read_run_text
 from murmura.swarm.data.places import is_within
-from tests.swarm.data.samples import docx, pdf
+from testkit.swarm.data.samples import docx, pdf
 
 MB = 1 << 20
 LETTER = "Liebe Anna,\nGrüße aus Köln.\n"

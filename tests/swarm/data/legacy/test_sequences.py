@@ -11,7 +11,7 @@ from murmura.swarm.data.errors import DataError, DataMismatchError
 from murmura.swarm.data.legacy.sampler import Dataset
 from murmura.swarm.data.legacy.text import read_run_text, read_text
 from murmura.swarm.pipeline.trainer.data import dataset_of, load_dataset
-from tests.swarm.tiny import tiny_dataset, tiny_run, tiny_text
+from testkit.swarm.tiny import tiny_dataset, tiny_run, tiny_text
 
 MB = 1024 * 1024
 

@@ -11,8 +11,8 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.text import read_text
 from murmura.swarm.data.legacy.tokens import run_tokens
 from murmura.swarm.tokenizers.loading import open_tokenizer
+from testkit.swarm.huggingface.folders import LETTER, VOCABULARY, make_folder, write_letters
 from tests.swarm.data.legacy.documents import documents
-from tests.swarm.huggingface.folders import LETTER, VOCABULARY, make_folder, write_letters
 
 
 @pytest.fixture(scope="module")

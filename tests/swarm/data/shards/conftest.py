@@ -7,7 +7,7 @@ import pytest
 def serve(monkeypatch, tmp_path):
     """Returns a function that publishes a directory on a stand-in for the Hub."""
     constants = pytest.importorskip("huggingface_hub.constants")
-    from benchmarks.pretraining.local_hub import published_hashes, serving
+    from testkit.fakes.local_hub import published_hashes, serving
 
     def publish(folder, hashes=None, kind="dataset"):
         hub = stack.enter_context(serving(folder, hashes or published_hashes(folder), kind))

@@ -14,8 +14,8 @@ from murmura.swarm.data.shards.store import Sources
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.kinds.opening import open_text
 from murmura.swarm.tokenizers.loading import load_tokenizer
-from tests.patience import PATIENCE_S
-from tests.swarm.data.shards.corpora import documents, new_run, write_corpus, write_tokenizer
+from testkit.patience import PATIENCE_S
+from testkit.swarm.data.shards.corpora import documents, new_run, write_corpus, write_tokenizer
 from tests.swarm.data.shards.feeds import Members, feeding, one_pass
 
 pytestmark = pytest.mark.slow

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from murmura.swarm.data.errors import UnreadableError
 from murmura.swarm.data.shards.readers import SHARD_READERS
 from murmura.swarm.data.shards.selection import Choice, training_shards
-from tests.swarm.data.shards.corpora import pa
+from testkit.swarm.data.shards.corpora import pa
 
 TEXTS = ["Grüße", "two\nlines", "three"]
 ROWS = [{"id": n, "Text": text} for n, text in enumerate(TEXTS)]

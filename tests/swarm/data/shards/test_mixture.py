@@ -10,7 +10,7 @@ from murmura.protocols.run.files import NamedFile
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.shards.order import Order
 from murmura.swarm.data.shards.sampling import Sample
-from tests.swarm.data.shards.corpora import listed, spec
+from testkit.swarm.data.shards.corpora import listed, spec
 
 
 def planned(densities):

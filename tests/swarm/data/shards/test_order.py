@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.shards.lookahead import downloads, expected_blocks
 from murmura.swarm.data.shards.order import Order
-from tests.swarm.data.shards.corpora import listed, spec
+from testkit.swarm.data.shards.corpora import listed, spec
 
 CONTEXT = 1 << 14
 """Four rows per block."""

@@ -14,7 +14,7 @@ from murmura.swarm.data.shards.extraction import read_parts
 from murmura.swarm.data.shards.packing import pack
 from murmura.swarm.data.shards.readers import read_jsonl_shard, read_parquet_shard
 from murmura.swarm.data.shards.selection import training_shards
-from tests.swarm.data.shards.corpora import write_shard
+from testkit.swarm.data.shards.corpora import write_shard
 
 quick = settings(max_examples=40)
 

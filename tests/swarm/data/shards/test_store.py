@@ -2,14 +2,14 @@
 
 import pytest
 
-from benchmarks.pretraining.local_hub import COMMIT, NAME, published_hashes
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.shards.cache import Cache, CacheFullError
 from murmura.swarm.data.shards.directory import hashed, shard_paths
 from murmura.swarm.data.shards.extraction import extract
 from murmura.swarm.data.shards.hub import HubDataset
 from murmura.swarm.data.shards.store import Sources, Store, UnavailableError
-from tests.swarm.data.shards.corpora import documents, write_corpus, write_shard
+from testkit.fakes.local_hub import COMMIT, NAME, published_hashes
+from testkit.swarm.data.shards.corpora import documents, write_corpus, write_shard
 
 pytestmark = pytest.mark.slow
 

@@ -17,10 +17,10 @@ from murmura.swarm.data.shards.order import Block, Order, first_shards
 from murmura.swarm.data.shards.store import Sources
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.kinds.opening import open_text
-from tests.node.collective_runs import finished, train, until
-from tests.node.nodes import invite_of, open_world
-from tests.patience import PATIENCE_S
-from tests.swarm.data.shards.corpora import (
+from testkit.node.collective_runs import finished, train, until
+from testkit.node.nodes import invite_of, open_world
+from testkit.patience import PATIENCE_S
+from testkit.swarm.data.shards.corpora import (
     listed,
     new_run,
     pa,

@@ -10,14 +10,14 @@ from contextlib import contextmanager
 import pytest
 import torch
 
-from benchmarks.llama_cpp import perplexity_ratio
-from tests.patience import PATIENCE_S
-from tests.swarm.export.gguf.exports import export_both, with_splitting, write_mixture
+from testkit.llama_cpp import perplexity_ratio
+from testkit.patience import PATIENCE_S
+from testkit.swarm.export.gguf.exports import export_both, with_splitting, write_mixture
+from testkit.swarm.export.models import load
+from testkit.swarm.huggingface.families import TEMPLATES, write_family
+from testkit.swarm.huggingface.folders import LETTER, transformers
+from testkit.swarm.huggingface.published import update_json
 from tests.swarm.export.gguf.merges import with_all_merges
-from tests.swarm.export.models import load
-from tests.swarm.huggingface.families import TEMPLATES, write_family
-from tests.swarm.huggingface.folders import LETTER, transformers
-from tests.swarm.huggingface.published import update_json
 
 httpx = pytest.importorskip("httpx2")
 pytestmark = [

@@ -9,11 +9,11 @@ from contextlib import suppress
 
 import pytest
 
-from tests.patience import PATIENCE_S
-from tests.swarm.export.gguf.exports import export_both
+from testkit.patience import PATIENCE_S
+from testkit.swarm.export.gguf.exports import export_both
+from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.folders import transformers
 from tests.swarm.export.gguf.merges import with_all_merges
-from tests.swarm.huggingface.families import write_family
-from tests.swarm.huggingface.folders import transformers
 
 httpx = pytest.importorskip("httpx2")
 pytestmark = [

@@ -8,12 +8,12 @@ import torch
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.gguf.writing import check_gguf, save_gguf
 from murmura.swarm.export.huggingface.trained import TrainedModel
-from tests.swarm.data.corpus.runs import new
-from tests.swarm.export.gguf.exports import export_both, tuned, with_splitting, write_mixture
-from tests.swarm.export.models import TOKENS, load
-from tests.swarm.huggingface.families import TEMPLATES, write_family
-from tests.swarm.huggingface.folders import LETTER, transformers
-from tests.swarm.huggingface.published import update_json
+from testkit.swarm.data.corpus.runs import new
+from testkit.swarm.export.gguf.exports import export_both, tuned, with_splitting, write_mixture
+from testkit.swarm.export.models import TOKENS, load
+from testkit.swarm.huggingface.families import TEMPLATES, write_family
+from testkit.swarm.huggingface.folders import LETTER, transformers
+from testkit.swarm.huggingface.published import update_json
 
 gguf = pytest.importorskip("gguf")
 

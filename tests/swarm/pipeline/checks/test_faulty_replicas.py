@@ -15,9 +15,9 @@ from murmura.swarm.calls import Answer
 from murmura.swarm.pipeline import peer as peer_module
 from murmura.swarm.pipeline.checks.sketch import Sketcher
 from murmura.swarm.pipeline.stage.model import HostedStage
-from tests import virtual_time
-from tests.swarm.pipeline.small_swarm import open_swarm, small_run
-from tests.swarm.tiny import tiny_dataset
+from testkit import virtual_time
+from testkit.swarm.pipeline.small_swarm import open_swarm, small_run
+from testkit.swarm.tiny import tiny_dataset
 
 slow = pytest.mark.slow
 

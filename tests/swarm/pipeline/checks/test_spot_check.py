@@ -20,10 +20,10 @@ from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.checks.spot_check import Answered, SpotChecker
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor
 from murmura.swarm.tensors.wire import to_wire
-from tests import virtual_time
-from tests.protocols.pipeline.swarm import peer_ids
-from tests.swarm.pipeline.small_swarm import open_swarm, small_run
-from tests.swarm.tiny import tiny_run
+from testkit import virtual_time
+from testkit.protocols.pipeline.swarm import peer_ids
+from testkit.swarm.pipeline.small_swarm import open_swarm, small_run
+from testkit.swarm.tiny import tiny_run
 
 pytestmark = pytest.mark.trio
 

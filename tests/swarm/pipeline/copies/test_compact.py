@@ -7,7 +7,7 @@ import torch
 
 from murmura.swarm.pipeline.copies.compact import compact, expand
 from murmura.swarm.pipeline.stage.model import HostedStage
-from tests.swarm.tiny import tiny_run
+from testkit.swarm.tiny import tiny_run
 
 
 @pytest.mark.parametrize("bits", [32, 8])

@@ -15,8 +15,8 @@ from murmura.swarm.pipeline.copies.store import CopyStore
 from murmura.swarm.pipeline.copies.stored import stored_state
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import parameter_specs
-from tests.protocols.pipeline.copies import ME, RECORD, copy_of
-from tests.swarm.tiny import tiny_run
+from testkit.protocols.pipeline.copies import ME, RECORD, copy_of
+from testkit.swarm.tiny import tiny_run
 
 RUN = tiny_run()
 

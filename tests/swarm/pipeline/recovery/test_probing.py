@@ -10,7 +10,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.messages import LEDGER_SERVICE
 from murmura.protocols.ports import Stream
 from murmura.swarm.pipeline.recovery.probing import Prober
-from tests.swarm.calling import HELLO, Pair, echo, run, two_nodes
+from testkit.swarm.calling import HELLO, Pair, echo, run, two_nodes
 
 pytestmark = pytest.mark.trio
 

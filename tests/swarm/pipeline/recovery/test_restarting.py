@@ -20,9 +20,9 @@ from murmura.protocols.schema import encode
 from murmura.swarm.pipeline.recovery.journal import Journal
 from murmura.swarm.pipeline.recovery.restarting import FromDisk, Restarting, read_disk
 from murmura.swarm.pipeline.recovery.vote_file import VOTE, Kept, read_vote, write_vote
-from tests import virtual_time
-from tests.patience import PATIENCE_S
-from tests.protocols.pipeline.swarm import peer_ids
+from testkit import virtual_time
+from testkit.patience import PATIENCE_S
+from testkit.protocols.pipeline.swarm import peer_ids
 
 RUN = RunID(b"a" * 32)
 ME, OTHER = peer_ids(2)

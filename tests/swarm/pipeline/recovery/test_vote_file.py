@@ -12,7 +12,7 @@ from murmura.protocols.pipeline.restart_events import Vote
 from murmura.protocols.pipeline.view import Ballot
 from murmura.swarm.pipeline.recovery.vote_file import Kept, read_vote, write_vote
 from murmura.swarm.state.sealed import FileRefusedError
-from tests.protocols.pipeline.swarm import peer_ids
+from testkit.protocols.pipeline.swarm import peer_ids
 
 RUN = RunID(b"a" * 32)
 KEPT = Kept(incarnation=7, vote=Vote(epoch=2, promised=Ballot(3, peer_ids(1)[0])))

@@ -23,8 +23,8 @@ from murmura.swarm.pipeline.reduction.all_reduce import (
     Reduction,
     ReductionFailedError,
 )
-from tests.fakes.host import MemoryNetwork
-from tests.fakes.signer import SeededSigner
+from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.signer import SeededSigner
 
 CHUNK_BYTES = 4096
 WAIT_S = 10.0

@@ -9,7 +9,7 @@ import torch
 
 from murmura.swarm.pipeline.stage.activations import KeptForwards
 from murmura.swarm.pipeline.stage.model import HostedStage
-from tests.swarm.tiny import tensors_of, tiny_dataset, tiny_run
+from testkit.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 
 RUN = tiny_run()
 PLENTY = 1 << 30

@@ -16,12 +16,12 @@ from murmura.protocols.pipeline.grants import Grant
 from murmura.protocols.pipeline.view import pack_ids
 from murmura.protocols.schema import encode
 from murmura.swarm.calls import CallError
-from tests import virtual_time
-from tests.fakes.signer import SeededSigner
-from tests.patience import PATIENCE_S
-from tests.swarm.pipeline.small_swarm import small_run
+from testkit import virtual_time
+from testkit.fakes.signer import SeededSigner
+from testkit.patience import PATIENCE_S
+from testkit.swarm.pipeline.small_swarm import small_run
+from testkit.swarm.tiny import tiny_dataset
 from tests.swarm.pipeline.strangers import Stranger, hello_from_stranger, stranger_at
-from tests.swarm.tiny import tiny_dataset
 
 pytestmark = pytest.mark.trio
 

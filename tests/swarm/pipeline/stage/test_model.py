@@ -11,7 +11,7 @@ from murmura.swarm.averaging.butterfly import clip_scale, reduce_part, squared_n
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from murmura.swarm.pipeline.stage.model import HostedStage
-from tests.swarm.tiny import tensors_of, tiny_dataset, tiny_run
+from testkit.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 
 
 def stages_of(run: RunSpec) -> list[HostedStage]:

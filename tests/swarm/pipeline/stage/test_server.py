@@ -12,8 +12,8 @@ from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.errors import NonFiniteError, StepAheadError, StepPassedError
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.server import StageServer
-from tests.patience import PATIENCE_S
-from tests.swarm.tiny import tensors_of, tiny_dataset, tiny_run
+from testkit.patience import PATIENCE_S
+from testkit.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 
 pytestmark = pytest.mark.trio
 

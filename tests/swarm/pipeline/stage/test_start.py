@@ -26,9 +26,16 @@ from murmura.swarm.state.start import (
     whole_here,
     whole_starts,
 )
-from tests import virtual_time
-from tests.patience import PATIENCE_S
-from tests.swarm.pipeline.stage.starts import _STEP, new_run, old_run, specs_of, trained, write_old
+from testkit import virtual_time
+from testkit.patience import PATIENCE_S
+from testkit.swarm.pipeline.stage.starts import (
+    _STEP,
+    new_run,
+    old_run,
+    specs_of,
+    trained,
+    write_old,
+)
 
 
 def load(run: RunSpec, runs: Path, stage: int) -> Mapping[str, Tensor]:

@@ -17,9 +17,9 @@ from murmura.swarm.pipeline.reference import parameter_difference
 from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.pipeline.transfer.shapes import as_sent, input_spec, output_spec
 from murmura.swarm.tensors.wire import to_wire
-from tests import virtual_time
-from tests.swarm.pipeline.small_swarm import call_of, open_swarm
-from tests.swarm.pipeline.transfer.samples import run_with
+from testkit import virtual_time
+from testkit.swarm.pipeline.small_swarm import call_of, open_swarm
+from testkit.swarm.pipeline.transfer.samples import run_with
 
 pytestmark = pytest.mark.trio
 

@@ -15,9 +15,9 @@ from murmura.protocols.schema import decode, encode
 from murmura.swarm.calls import Refusal
 from murmura.swarm.pipeline.services import wire_of
 from murmura.swarm.pipeline.transfer.direct import DirectTransfer
-from tests import virtual_time
-from tests.swarm.pipeline import small_swarm
-from tests.swarm.pipeline.small_swarm import SmallSwarm, call_of, open_swarm, small_run
+from testkit import virtual_time
+from testkit.swarm.pipeline import small_swarm
+from testkit.swarm.pipeline.small_swarm import SmallSwarm, call_of, open_swarm, small_run
 from tests.swarm.pipeline.strangers import Stranger, stranger_at
 
 pytestmark = pytest.mark.trio

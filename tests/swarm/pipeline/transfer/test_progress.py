@@ -19,9 +19,9 @@ from murmura.swarm.pipeline.transfer.progress import (
     WorkInProgress,
     while_progressing,
 )
-from tests.fakes.host import MemoryNetwork
-from tests.fakes.signer import SeededSigner
-from tests.swarm.pipeline.transfer.samples import CALL, MEMBER, TRAINER
+from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.signer import SeededSigner
+from testkit.swarm.pipeline.transfer.samples import CALL, MEMBER, TRAINER
 
 
 @pytest.mark.parametrize(

@@ -17,10 +17,10 @@ from murmura.swarm.pipeline.peer import ledger_settings
 from murmura.swarm.pipeline.transfer.lanes import Lanes
 from murmura.swarm.pipeline.transfer.shapes import sent_bytes_max
 from murmura.swarm.tensors.wire import to_wire
-from tests import virtual_time
-from tests.swarm.pipeline.small_swarm import open_swarm, small_run
-from tests.swarm.pipeline.transfer.samples import CALL, MEMBER, TRAINER
-from tests.swarm.tiny import tiny_dataset
+from testkit import virtual_time
+from testkit.swarm.pipeline.small_swarm import open_swarm, small_run
+from testkit.swarm.pipeline.transfer.samples import CALL, MEMBER, TRAINER
+from testkit.swarm.tiny import tiny_dataset
 
 STEPS, MICROBATCHES = 3, 4
 

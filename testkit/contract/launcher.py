@@ -1,0 +1,106 @@
+"""`murmura` on a machine that has a fault while a file of its name is in the home directory."""
+
+import json
+import math
+import os
+import sys
+import time
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import torch
+
+from murmura.node.cli.entry import run
+from murmura.node.training import gpu_watch
+from murmura.swarm.answers import general, sampled
+from murmura.swarm.hosting import device
+from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.learner import sample
+from murmura.swarm.rehearsal import rows
+from testkit.node.losses import EXPLODED, inject_loss
+from testkit.world.disk import Disks
+
+FULL_DISK = "full-disk"
+DIVERGENCE = "divergence"
+SLOW_STEPS = "slow-steps"
+DEVICE_FAULT = "device-fault"
+RESTART = "restart.json"
+_REST_S = 0.2
+
+
+class _DivergingSteps:
+    def __contains__(self, step):
+        return (Path.home() / DIVERGENCE).exists()
+
+
+class _FullFolders:
+    def __iter__(self):
+        if (Path.home() / FULL_DISK).exists():
+            yield Path.home()
+
+
+def _rest_after_steps(patch):
+    apply = HostedModule.apply
+
+    def resting(*args, **named):
+        if (Path.home() / SLOW_STEPS).exists():
+            time.sleep(_REST_S)
+        return apply(*args, **named)
+
+    patch.setattr(HostedModule, "apply", resting)
+
+
+def _fail_like_a_gpu(patch):
+    """The CPU is watched as a GPU is. Its fault begins in a step, and lasts as long as the process."""
+    faults = []
+
+    def failing(method):
+        def call(*args, **named):
+            if method.__name__ == "apply" and (Path.home() / DEVICE_FAULT).exists():
+                faults.append("CUDA error: unspecified launch failure")
+                (Path.home() / DEVICE_FAULT).unlink(missing_ok=True)
+            if faults:
+                raise torch.AcceleratorError(faults[0])
+            return method(*args, **named)
+
+        return call
+
+    def usable_bytes(gpu):
+        if faults:
+            raise DeviceError(faults[0])
+        return 1 << 30
+
+    for name in ("apply", "state", "snapshot"):
+        patch.setattr(HostedModule, name, failing(getattr(HostedModule, name)))
+    watched = SimpleNamespace(
+        gpus=lambda: ["cpu"], choice=device.Choice("cpu"), usable_bytes=usable_bytes
+    )
+    patch.setattr(gpu_watch, "device", watched)
+
+
+def _exit_for_restart(executable, command_line):
+    """A pause or an amendment re-executes the daemon. Forking it again saves seconds of imports."""
+    (Path.home() / RESTART).write_text(json.dumps([command_line[1:], dict(os.environ)]))
+    os._exit(0)
+
+
+def main():
+    patch = pytest.MonkeyPatch()
+    patch.setattr(sys, "orig_argv", sys.argv)
+    patch.setattr(os, "execv", _exit_for_restart)
+    patch.setattr(sampled, "SECONDS_MIN", math.inf)  # a slow machine has a score too
+    patch.setattr(sampled, "_ROWS_MAX", 1)
+    patch.setattr(general, "seconds_for", lambda *_: math.inf)
+    patch.setattr(general, "expected_words", lambda: {"Where?": ["Paris"]})
+    patch.setattr(general, "_TOKENS", 2)
+    patch.setattr(rows, "conversations", lambda: {"Who?": "Nobody.", "Why?": "Because."})
+    patch.setattr(sample, "LENGTH_BYTES", 4)
+    inject_loss(patch, EXPLODED, _DivergingSteps())
+    _fail_like_a_gpu(patch)
+    _rest_after_steps(patch)
+    disks = Disks()
+    disks.full = _FullFolders()
+    with disks.installed():
+        sys.exit(run(sys.argv[1:]))

@@ -1,0 +1,50 @@
+"""A tiny run of each mode, from `murmura new`."""
+
+import re
+
+import torch
+from click.testing import CliRunner
+
+from murmura.node.cli.entry import murmura as cli
+from testkit.swarm.data.corpus.runs import write_rows
+from testkit.swarm.export.gguf.exports import write_mixture
+from testkit.swarm.huggingface.families import write_family
+
+OPTIONS = {
+    "collective": ("--lora", "2"),
+    "gossip": ("--lora", "2", "--mode", "gossip"),
+    "moe": ("--mode", "moe"),
+    "pipeline": ("--lora", "2", "--stages", "2"),
+    "routed": ("--lora", "2", "--experts"),
+}
+"""The options with which `murmura new` writes each mode."""
+
+
+def command(state_dir, *arguments):
+    """Run a command in this process, which has already loaded torch. Raises NodeError."""
+    threads = str(torch.get_num_threads())
+    runner = CliRunner(env={"MURMURA_STATE_DIR": str(state_dir), "MURMURA_THREADS": threads})
+    done = runner.invoke(cli, list(map(str, arguments)), catch_exceptions=False)
+    assert done.exit_code == 0, done.output
+    return done
+
+
+def write_run(mode, folder, owner_dir):
+    """Return the paths of a run file and of its data."""
+    rows = [{"question": f"What is on shelf {n}?", "answer": str(n)} for n in range(6)]
+    data = write_rows(folder / "faq.jsonl", rows)
+    if mode == "moe":
+        model = write_mixture(folder / "model", num_hidden_layers=1, num_experts=2)
+    else:
+        model = write_family("smollm2", folder / "model", num_hidden_layers=2)
+    common = ("--model", model, "--teach", "skill", "--passes", "2", "--validation", "0.3")
+    text = command(owner_dir, "new", data, *common, "--rehearse", *OPTIONS[mode]).stdout
+    # This limit would make members with their own data skip the steps of an extension.
+    text = re.sub(r"passes_max = \S+", "passes_max = 1e6", text)
+    text, found = re.subn(
+        r"(?m)^share = .*\n(.*\n)context = .*", r"share = 0.1\n\1context = 8", text
+    )
+    assert found == 1, "a little rehearsal is enough"
+    path = folder / "run.toml"
+    path.write_text(text)
+    return path, data

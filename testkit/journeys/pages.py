@@ -1,0 +1,26 @@
+"""Read commands and code from the manual."""
+
+import re
+
+from testkit.node.processes import REPOSITORY
+
+INVITE = "murmura1…"
+"""How the pages abbreviate an invite."""
+
+
+def blocks(page, language, section=None):
+    """Return the fenced blocks of a page, or of the section with this heading."""
+    text = (REPOSITORY / page).read_text("utf-8")
+    if section is not None:
+        text = text.split(f"# {section}\n")[1].split("\n## ")[0]
+    return re.findall(rf"(?ms)^```{language}\n(.*?)^```", text)
+
+
+def commands(page, section=None):
+    """Return the shell commands, without comments and without the install step.
+
+    Journeys unpack the whole list, so a command that is added to a page fails its journey until it
+    is tested.
+    """
+    lines = "".join(blocks(page, "sh", section)).splitlines()
+    return [line.split(" #")[0].strip() for line in lines if not line.startswith("pip install")]

@@ -1,0 +1,245 @@
+"""Stands in for p2pd and the DHT process: links that can be cut, routers, and records."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from murmura.node.host.clock import unix_s
+from murmura.node.machine.network import Network
+from murmura.node.p2pd.framing import encode_delimited
+from murmura.node.p2pd.hop import HOP, STOP, Status, read_message
+from murmura.node.p2pd.hop_pb2 import HopMessage, RelayPeer, StopMessage
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import (
+    PeerUnreachableError,
+    Signer,
+    Stream,
+    StreamClosedError,
+    StreamHandler,
+)
+from murmura.protocols.records import Statement
+from testkit.fakes.directory import MemoryDht, MemoryDirectory
+from testkit.fakes.host import MemoryHost, MemoryNetwork
+from testkit.world.processes import CURRENT, Process
+
+log = logging.getLogger(__name__)
+
+DELAY_S: Final = 0.03
+_TIMEOUT_S: Final = 30.0
+"""A connection over a cut link is reset after this long."""
+_DISCOVERY_S: Final = 5.0
+
+
+class Internet:
+    """Machines are known by the names of their processes."""
+
+    def __init__(self, network: MemoryNetwork) -> None:
+        self.network = network
+        self.dht = MemoryDht(unix_s)
+        self.hosts: dict[PeerID, _Host] = {}
+        self.delays_s: dict[str, float] = {}
+        """A link has the longer delay of its two machines."""
+        self.relay: PeerID | None = None
+        """If there is one, no other machine accepts a direct connection."""
+        self.apart: frozenset[str] = frozenset()
+        """One side of a partition."""
+        self._names: dict[PeerID, str] = {}
+        self._cut_s: dict[tuple[PeerID, PeerID], float] = {}
+
+    def partition(self, *names: str) -> None:
+        """Cut these machines off from the others. Without names, end the partition."""
+        if names:
+            log.info("cut off: %s", " ".join(names))
+        self.apart = frozenset(names)
+        self.update_links()
+
+    def update_links(self) -> None:
+        asleep = {peer for peer, host in self.hosts.items() if host.process.is_suspended}
+        for pair in itertools.combinations(self._names, 2):
+            names = [self._names[peer] for peer in pair]
+            link = self.network.link(*pair)
+            link.delay_s = max(self.delays_s.get(name, DELAY_S) for name in names)
+            if len(self.apart.intersection(names)) == 1 or asleep.intersection(pair):
+                link.cut = True
+                self._cut_s.setdefault(pair, trio.current_time())
+            elif link.cut:
+                del self._cut_s[pair]
+                self.network.heal(*pair)
+
+    async def run(self) -> None:
+        """Reset dead connections, until cancelled."""
+        while True:
+            await trio.sleep(_DISCOVERY_S)
+            for (one, other), since_s in self._cut_s.items():
+                if one in self.hosts and trio.current_time() > since_s + _TIMEOUT_S:
+                    self.network.reset(one, other)
+
+    @asynccontextmanager
+    async def connect(self, signer: Signer) -> AsyncIterator[Network]:
+        """Put the calling process online."""
+        process = CURRENT.get()
+        assert process is not None
+        me = signer.peer_id
+        async with trio.open_nursery() as nursery:
+            self.network.join(me)
+            host = self.hosts[me] = _Host(self, me, process, nursery)
+            directory = _Directory(self, signer, host)
+            self.dht.directories.append(directory)
+            self._names[me] = process.name
+            self.update_links()
+            process.resources.callback(self._disconnect, host, directory)
+            await host.serve(STOP, _accept_circuit)
+            if me != self.relay:
+                nursery.start_soon(host.keep_discovering)
+            try:
+                yield Network(
+                    host=host,
+                    directory=directory,
+                    peer_connected=lambda: nursery.start_soon(host.discover),
+                    clock_set=directory.clock_set,
+                    direct_peers=host.direct_peers,
+                    relayed_peers=lambda: host.members() if self.relay else (),
+                    ping=host.ping,
+                    use_relay=lambda relay: host,
+                )
+            finally:
+                nursery.cancel_scope.cancel()
+
+    def _disconnect(self, host: _Host, directory: _Directory) -> None:
+        self.dht.directories.remove(directory)
+        self.network.crash(host.peer_id)
+        del self.hosts[host.peer_id]
+        if not self.hosts.keys() - {self.relay}:
+            self.dht.records.clear()
+
+
+class _Host(MemoryHost):
+    """A relayed connection lasts as long as its circuit, but its bytes take the direct link."""
+
+    def __init__(
+        self, internet: Internet, me: PeerID, process: Process, nursery: trio.Nursery
+    ) -> None:
+        super().__init__(internet.network, me)
+        self.process = process
+        self._internet = internet
+        self._nursery = nursery
+        self._connections = internet.network.presence(me).connections
+        self._dialling = trio.Lock()
+
+    def members(self) -> list[PeerID]:
+        return [peer for peer in self._connections if peer != self._internet.relay]
+
+    def reaches(self, peer: PeerID) -> bool:
+        return not self._network.link(self.peer_id, peer).cut
+
+    async def peers(self) -> Sequence[PeerID]:
+        await trio.lowlevel.checkpoint()
+        return self.members()
+
+    async def direct_peers(self) -> dict[PeerID, str]:
+        return {peer: "/memory/1" for peer in self._connections if self._is_direct(peer)}
+
+    async def ping(self, peer: PeerID, seconds: float) -> bool:
+        await trio.sleep(0 if self.reaches(peer) else seconds)
+        return self.reaches(peer) and peer in self._connections
+
+    async def connect(self, address: str) -> PeerID:
+        peer = PeerID.from_text(address.rpartition("/p2p/")[2])
+        await self._dial(peer)
+        return peer
+
+    async def open_stream(self, peer: PeerID, protocol: str) -> Stream:
+        await self._dial(peer)
+        return self._network.open_stream(self.peer_id, peer, protocol)
+
+    async def serve(self, protocol: str, handler: StreamHandler) -> None:
+        await super().serve(protocol, partial(self._handle, handler))
+
+    async def discover(self) -> None:
+        """Connect to the peers of peers, as lookups in the DHT do."""
+        hosts = self._internet.hosts
+        known = {peer for near in self.members() for peer in hosts[near].members()}
+        for peer in sorted(known - {self.peer_id, *self._connections}):
+            with suppress(PeerUnreachableError):
+                await self._dial(peer)
+
+    async def keep_discovering(self) -> None:
+        while True:
+            await trio.sleep(_DISCOVERY_S)
+            await self.discover()
+
+    async def _handle(self, handler: StreamHandler, stream: Stream) -> None:
+        CURRENT.set(self.process)
+        await trio.lowlevel.checkpoint()  # which holds it if the process is suspended
+        with suppress(StreamClosedError):
+            await handler(stream)
+
+    def _is_direct(self, peer: PeerID) -> bool:
+        return self._internet.relay in (None, peer, self.peer_id)
+
+    async def _dial(self, peer: PeerID) -> None:
+        await trio.lowlevel.checkpoint()
+        if peer == self.peer_id:
+            raise PeerUnreachableError(peer, "a host cannot dial itself")
+        if peer in self._connections or self._is_direct(peer):
+            self._network.connect(self.peer_id, peer)
+            return
+        async with self._dialling:
+            if peer not in self._connections:
+                await self._nursery.start(self._hold_circuit, peer)
+
+    async def _hold_circuit(self, peer: PeerID, *, task_status: Any) -> None:
+        assert self._internet.relay is not None
+        circuit = await self.open_stream(self._internet.relay, HOP)
+        try:
+            if not await _is_granted(circuit, peer):
+                raise PeerUnreachableError(peer, "the relay has refused a circuit")
+            self._network.connect(self.peer_id, peer)
+            connection = self._connections[peer]
+            task_status.started()
+            while self._connections.get(peer) is connection:
+                with trio.move_on_after(_DISCOVERY_S):
+                    with suppress(StreamClosedError):
+                        await circuit.receive_some(1)
+                    if self._connections.get(peer) is connection:
+                        self._network.reset(self.peer_id, peer)
+        finally:
+            await circuit.aclose()
+
+
+async def _is_granted(circuit: Stream, peer: PeerID) -> bool:
+    request = HopMessage(type=HopMessage.CONNECT, peer=RelayPeer(id=bytes(peer)))
+    with suppress(StreamClosedError):
+        await circuit.send_all(encode_delimited(request))
+        return HopMessage.FromString(await read_message(circuit)).status == Status.OK
+    return False
+
+
+async def _accept_circuit(circuit: Stream) -> None:
+    await read_message(circuit)
+    await circuit.send_all(encode_delimited(StopMessage(type=StopMessage.STATUS, status=Status.OK)))
+    await circuit.receive_some(1)
+
+
+class _Directory(MemoryDirectory):
+    """A node without a peer reads nothing. Records from across a partition are not renewed."""
+
+    def __init__(self, internet: Internet, signer: Signer, host: _Host) -> None:
+        super().__init__(internet.dht, signer)
+        self._hosts = internet.hosts
+        self._host = host
+
+    def _read_untrusted(self, key: str) -> list[Statement]:
+        found = super()._read_untrusted(key) if self._host.members() else []
+        return [each for each in found if self._reaches(each.owner)]
+
+    def _reaches(self, owner: PeerID) -> bool:
+        is_isolated = owner in self._hosts and not self._hosts[owner].members()
+        return self._host.reaches(owner) and not is_isolated
