@@ -16,10 +16,10 @@ import trio
 from benchmarks.expert_rpc_work import SPECS, Timed, in_threads, make_module, rows_of
 from benchmarks.workers import answer_line
 from murmura.moe.peer import ExpertPeer, PeerSettings
-from murmura.node.host.clock import unix_s
-from murmura.node.host.identity import Identity
-from murmura.node.p2pd.host import P2pdHost
-from murmura.node.p2pd.process import P2pdOptions
+from murmura.node.machine.host.clock import unix_s
+from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.p2pd.host import P2pdHost
+from murmura.node.machine.p2pd.process import P2pdOptions
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.moe.uid import ExpertUID, Grid

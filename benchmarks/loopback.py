@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from murmura.node.control.local import MURMURA, LocalNode
+from murmura.node.machine.control.local import MURMURA, LocalNode
 
 USUAL: Final = ("--threads", "1", "--nice", "0", "--notices", "off")
 

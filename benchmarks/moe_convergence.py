@@ -29,7 +29,7 @@ from benchmarks.moe.cases import Job
 from benchmarks.moe.plots import draw
 from benchmarks.moe.report import best_rates, figures, name_of
 from benchmarks.moe.trainers import Outcome, Sizes
-from murmura.node.host.limits import processor
+from murmura.node.machine.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
 
 

@@ -19,9 +19,9 @@ from torch import Tensor
 
 from benchmarks.workers import processor
 from murmura.moe.server import Expert, ExpertServer
-from murmura.node.cli import main as murmura
-from murmura.node.control.local import LocalNode
-from murmura.node.demo.scenarios.moe.plan import NODES, make_plan
+from murmura.node.commands.cli import main as murmura
+from murmura.node.commands.demo.scenarios.moe.plan import NODES, make_plan
+from murmura.node.machine.control.local import LocalNode
 from murmura.protocols.moe.messages import Output
 from testkit.processes.pipeline_nodes import USUAL, join, start
 

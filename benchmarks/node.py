@@ -22,8 +22,8 @@ from typing import Any, Final
 import click
 
 from benchmarks.workers import cpu_seconds_of, processor
-from murmura.node.control.local import MURMURA, LocalNode, stop_all
-from murmura.node.host.identity import Identity
+from murmura.node.machine.control.local import MURMURA, LocalNode, stop_all
+from murmura.node.machine.host.identity import Identity
 from murmura.swarm.data.legacy.text import read_text
 
 BOUNDS: Final[dict[str, float]] = {

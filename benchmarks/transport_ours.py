@@ -11,9 +11,9 @@ from typing import Any
 import trio
 
 from benchmarks.workers import answer_line
-from murmura.node.host.identity import Identity
-from murmura.node.p2pd.host import P2pdHost
-from murmura.node.p2pd.process import P2pdOptions
+from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.p2pd.host import P2pdHost
+from murmura.node.machine.p2pd.process import P2pdOptions
 from murmura.protocols.frames import PREFIX_BYTES, FrameKind, TensorSpec, encode_frame
 from murmura.protocols.handshake import protocol_of
 from murmura.protocols.ids import PeerID

@@ -12,7 +12,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from murmura.node.host.limits import processor as processor  # beside the figures of every benchmark
+from murmura.node.machine.host.limits import (
+    processor as processor,  # beside the figures of every benchmark
+)
 
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 

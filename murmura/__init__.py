@@ -30,15 +30,15 @@ from murmura.protocols.version import __version__ as __version__
 
 if TYPE_CHECKING:
     from murmura.moe.script import experts_run
+    from murmura.node.commands.results.model_file import open_model as load_model
+    from murmura.node.commands.script.attach import Attachment, attach
+    from murmura.node.commands.script.experts import RemoteMixtureOfExperts, Server
+    from murmura.node.commands.script.join import Swarm, join
+    from murmura.node.commands.script.optimizer import Optimizer, script_run
+    from murmura.node.commands.script.trainer import TrainerCallback as TrainerCallback
     from murmura.node.errors import NodeError
-    from murmura.node.light.ask import status_of
-    from murmura.node.run.file import read_run_file
-    from murmura.node.run.model import open_model as load_model
-    from murmura.node.script.attach import Attachment, attach
-    from murmura.node.script.experts import RemoteMixtureOfExperts, Server
-    from murmura.node.script.join import Swarm, join
-    from murmura.node.script.optimizer import Optimizer, script_run
-    from murmura.node.script.trainer import TrainerCallback as TrainerCallback
+    from murmura.node.machine.light.ask import status_of
+    from murmura.node.stored.run_file.reading import read_run_file
     from murmura.protocols.collective.settings import CollectiveSpec as DiLoCo
     from murmura.protocols.gossip.settings import GossipSpec as Gossip
     from murmura.protocols.invite import Invite
@@ -73,28 +73,28 @@ __all__ = [
 ]
 
 _WHERE = {
-    "Attachment": ("murmura.node.script.attach", "Attachment"),
+    "Attachment": ("murmura.node.commands.script.attach", "Attachment"),
     "BlockCodec": ("murmura.swarm.averaging.codecs", "BlockCodec"),
     "DiLoCo": ("murmura.protocols.collective.settings", "CollectiveSpec"),
     "Gossip": ("murmura.protocols.gossip.settings", "GossipSpec"),
     "Invite": ("murmura.protocols.invite", "Invite"),
     "NodeError": ("murmura.node.errors", "NodeError"),
-    "Optimizer": ("murmura.node.script.optimizer", "Optimizer"),
+    "Optimizer": ("murmura.node.commands.script.optimizer", "Optimizer"),
     "OuterMethod": ("murmura.swarm.collective.methods.base", "OuterMethod"),
-    "RemoteMixtureOfExperts": ("murmura.node.script.experts", "RemoteMixtureOfExperts"),
+    "RemoteMixtureOfExperts": ("murmura.node.commands.script.experts", "RemoteMixtureOfExperts"),
     "RunSpec": ("murmura.protocols.run", "RunSpec"),
-    "Server": ("murmura.node.script.experts", "Server"),
-    "Swarm": ("murmura.node.script.join", "Swarm"),
-    "TrainerCallback": ("murmura.node.script.trainer", "TrainerCallback"),
-    "attach": ("murmura.node.script.attach", "attach"),
+    "Server": ("murmura.node.commands.script.experts", "Server"),
+    "Swarm": ("murmura.node.commands.script.join", "Swarm"),
+    "TrainerCallback": ("murmura.node.commands.script.trainer", "TrainerCallback"),
+    "attach": ("murmura.node.commands.script.attach", "attach"),
     "experts_run": ("murmura.moe.script", "experts_run"),
-    "join": ("murmura.node.script.join", "join"),
-    "load_model": ("murmura.node.run.model", "open_model"),
+    "join": ("murmura.node.commands.script.join", "join"),
+    "load_model": ("murmura.node.commands.results.model_file", "open_model"),
     "read_invite": ("murmura.protocols.invite", "invite_from_text"),
-    "read_run_file": ("murmura.node.run.file", "read_run_file"),
+    "read_run_file": ("murmura.node.stored.run_file.reading", "read_run_file"),
     "register_method": ("murmura.swarm.collective.methods", "register_method"),
-    "script_run": ("murmura.node.script.optimizer", "script_run"),
-    "status_of": ("murmura.node.light.ask", "status_of"),
+    "script_run": ("murmura.node.commands.script.optimizer", "script_run"),
+    "status_of": ("murmura.node.machine.light.ask", "status_of"),
 }
 
 # `murmura.pth` has not been read after `pip install --target`, or in a notebook that has just

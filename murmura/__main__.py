@@ -1,5 +1,5 @@
 """`python -m murmura` runs the command line, for when the `murmura` script is not on the path."""
 
-from murmura.node.cli import main
+from murmura.node.commands.cli import main
 
 main()

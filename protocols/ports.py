@@ -2,9 +2,9 @@
 
 | port | real | for tests and the simulator |
 |---|---|---|
-| Host | node.p2pd.host.P2pdHost | testkit.fakes.host.MemoryHost |
-| Directory | node.dht.client.DhtDirectory | testkit.fakes.directory.MemoryDirectory |
-| Signer | node.host.identity.Identity | testkit.fakes.signer.SeededSigner |
+| Host | node.machine.p2pd.host.P2pdHost | testkit.fakes.host.MemoryHost |
+| Directory | node.machine.dht.client.DhtDirectory | testkit.fakes.directory.MemoryDirectory |
+| Signer | node.machine.host.identity.Identity | testkit.fakes.signer.SeededSigner |
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from typing import Final
 
 import torch
 
-from murmura.node.cli.commands.new import run_file_for
+from murmura.node.commands.cli.commands.new import run_file_for
 from murmura.protocols.run import HuggingFaceSpec, run_from_plain
 from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.kinds.models.registry import build_stage

@@ -24,8 +24,8 @@ import torch
 import trio
 from safetensors.torch import load_file
 
-from murmura.node.control.local import LocalNode
-from murmura.node.host.identity import Identity
+from murmura.node.machine.control.local import LocalNode
+from murmura.node.machine.host.identity import Identity
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.collective.settings import CollectiveSpec
 from testkit.contract.runs import write_run

@@ -113,8 +113,13 @@ def test_a_renamed_or_moved_object_is_found_in_its_module(earlier):
     assert not hasattr(importlib.import_module(f"murmura.{module}"), "never_there")
 
 
-def test_every_released_module_can_still_be_found():
-    commit = "54ddfb1085ade7f5a90cd7b4e463a830bfd73e4f"
+def test_a_module_that_has_left_a_moved_package_is_imported_from_it():
+    program = "from murmura.node.run import file; print(file.read_run_file.__name__)"
+    assert subprocess.check_output([sys.executable, "-c", program]).strip() == b"read_run_file"
+
+
+@pytest.mark.parametrize("commit", ["54ddfb1085ad", "b028b7d1c097"])
+def test_every_released_module_can_still_be_found(commit):
     listing = subprocess.run(
         ["git", "ls-tree", "-r", "--name-only", commit, "node", "swarm", "moe", "protocols"],
         cwd=Path(__file__).parents[1], capture_output=True, text=True, check=False,

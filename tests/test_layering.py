@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
+from murmura.protocols.earlier_names import MOVED, present_name
 from tests.kind_questions import PACKAGES, questions_in, questions_in_product
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -32,7 +33,7 @@ MAY_IMPORT = {
 }
 
 MODES = {
-    mode: (f"protocols/{mode}/", f"swarm/{mode}/", f"node/demo/scenarios/{mode}/")
+    mode: (f"protocols/{mode}/", f"swarm/{mode}/", f"node/commands/demo/scenarios/{mode}/")
     for mode in ("pipeline", "gossip", "collective", "moe", "routed")
 }
 MODES["moe"] += ("moe/",)
@@ -44,29 +45,29 @@ STANDS_ON = {
 """Modes that use another one, each with its reason."""
 
 KNOWS_MODES = {
-    "node/create/link.py": "the link decides gossip's interval, and whether stages are copied",
-    "node/create/fitting.py": "a model that fits no single machine is split into pipeline stages",
-    "node/create/remote_experts.py": "a new run waits for enough machines to hold its experts",
+    "node/commands/create/link.py": "the link decides gossip's interval, and whether stages are copied",
+    "node/commands/create/fitting.py": "a model that fits no single machine is split into pipeline stages",
+    "node/commands/create/remote_experts.py": "a new run waits for enough machines to hold its experts",
     "node/modes.py": "the registry: one line per mode",
-    "node/report/measure.py": "a report times a round of the mode that new runs use",
-    "node/script/experts.py": "servers and layers of the Python API are a mode's",
-    "node/script/optimizer.py": "a strategy of the Python API is a mode's table",
+    "node/commands/report/measure.py": "a report times a round of the mode that new runs use",
+    "node/commands/script/experts.py": "servers and layers of the Python API are a mode's",
+    "node/commands/script/optimizer.py": "a strategy of the Python API is a mode's table",
 }
 
 ONLY_IN = {
     "hivemind": (
-        "node/dht/process/",
+        "node/machine/dht/process/",
         "it and libp2p register the same protobuf symbol; it is large",
     ),
     "libp2p": (
-        "node/light/",
+        "node/machine/light/",
         "it and hivemind register the same protobuf symbol; it is slow to import",
     ),
     "quart": ("node/http/", "it is loaded only where the settings want HTTP"),
     "quart_trio": ("node/http/", "it is loaded only where the settings want HTTP"),
     "hypercorn": ("node/http/", "it is loaded only where the settings want HTTP"),
     "prometheus_client": ("node/http/", "metrics are read from the status, in one place"),
-    "asyncio": ("node/dht/process/", "the daemon has one event loop, and it is trio's"),
+    "asyncio": ("node/machine/dht/process/", "the daemon has one event loop, and it is trio's"),
 }
 
 NEVER = {
@@ -76,6 +77,9 @@ NEVER = {
     "dill": "it is pickle",
     "cloudpickle": "it is pickle",
 }
+
+NODE_ORDER = ("machine", "stored", "http", "daemon", "commands")
+"""The layers of `node`, lowest first, with the web routes that the upper two share."""
 
 LOWEST_FIRST = ("model_files", "hub", "files", "tokenizers", "data", "huggingface", "kinds")
 """Packages of `swarm`."""
@@ -93,7 +97,7 @@ def _imported_names(path: Path) -> Iterator[tuple[str, str]]:
 
 
 def _imports(path: Path, modules: Container[str] = ()) -> Iterator[str]:
-    """Yield what a file imports, named by directory: `node.cli` for `murmura.node.cli`.
+    """Yield what a file imports, named by directory: `node.commands.cli` for `murmura.node.commands.cli`.
 
     `from package import name` yields the submodule if it is among `modules`.
     """
@@ -127,6 +131,12 @@ def test_no_module_imports_an_earlier_name() -> None:
     for path in _modules(*PACKAGES, "benchmarks", "examples", "testkit"):
         for module, _ in _imported_names(path):
             assert module.partition(".")[0] not in set(PACKAGES) - {"murmura"}, f"{path}: {module}"
+
+
+def test_the_project_uses_present_names_and_no_alias_hides_a_module() -> None:
+    for path in _modules(*PACKAGES, "benchmarks", "examples", "testkit"):
+        for name in (_name_of(path), *_imports(path, MOVED)):
+            assert present_name(name) is None, f"{path.relative_to(ROOT)}: {name}"
 
 
 def test_every_imported_library_is_declared_with_version_bounds() -> None:
@@ -169,14 +179,7 @@ def test_shared_packages_know_no_mode_and_no_mode_another() -> None:
 
 def test_no_two_folders_import_each_other() -> None:
     """Types count, too. The files of a folder itself are one place, those of each folder in it another."""
-    folders = {
-        path.relative_to(ROOT)
-        .with_suffix("")
-        .as_posix()
-        .replace("/", ".")
-        .removesuffix(".__init__"): path.parent
-        for path in _modules(*PACKAGES)
-    }
+    folders = {_name_of(path): path.parent for path in _modules(*PACKAGES)}
     stands_on: dict[Path, dict[Path, str]] = {}
     for path in _modules(*PACKAGES):
         for name in _imports(path, folders):
@@ -184,12 +187,42 @@ def test_no_two_folders_import_each_other() -> None:
                 stands_on.setdefault(path.parent, {})[folders[name]] = (
                     f"{path.relative_to(ROOT)} imports {name}"
                 )
-    order = TopologicalSorter({folder: set(found) for folder, found in stands_on.items()})
+    _assert_no_cycle(stands_on)
+
+
+def test_no_packages_form_a_cycle() -> None:
+    """A package counts with everything below it, against its siblings."""
+    folders = {_name_of(path): path.parent.relative_to(ROOT).parts for path in _modules(*PACKAGES)}
+    stands_on: dict[Path, dict[Path, str]] = defaultdict(dict)
+    for path in _modules(*PACKAGES):
+        for name in _imports(path, folders):
+            parent = Path()
+            for ours, theirs in zip(folders[_name_of(path)], folders.get(name, ()), strict=False):
+                if ours != theirs:
+                    stands_on[parent / ours][parent / theirs] = f"{_name_of(path)} imports {name}"
+                    break
+                parent /= ours
+    _assert_no_cycle(stands_on)
+
+
+def _assert_no_cycle(stands_on: dict[Path, dict[Path, str]]) -> None:
     try:
-        order.prepare()
+        TopologicalSorter(stands_on).prepare()
     except CycleError as error:
         circle = error.args[1][::-1]
         pytest.fail("; ".join(stands_on[one][other] for one, other in pairwise(circle)))
+
+
+def test_node_consists_of_layers_that_import_only_those_below() -> None:
+    assert {path.parent.name for path in ROOT.glob("node/*/__init__.py")} == set(NODE_ORDER)
+    levels = {f"node.{layer}": level for level, layer in enumerate(NODE_ORDER, start=1)}
+
+    def level_of(name: str) -> int:
+        return levels.get(".".join(name.split(".")[:2]), 0)
+
+    for path in _modules("node"):
+        for name in _imports(path, levels):
+            assert level_of(name) <= level_of(_name_of(path)), f"{_name_of(path)} imports {name}"
 
 
 def test_tokenizers_data_and_models_depend_on_each_other_in_one_direction() -> None:
@@ -316,15 +349,14 @@ def test_few_modules_know_the_older_data_kinds() -> None:
 
 def test_the_machine_does_not_know_its_run() -> None:
     """It may call members, and read the time in their public status."""
-    own = ("machine", "reachability", "lifecycle", "host", "p2pd", "dht")
     allowed = (
-        *(f"node.{package}" for package in own),
+        "node.machine",
         "node.errors",
-        "node.security.banning",
+        "node.exit_codes",
         "node.services",
         "protocols.run.public",
     )
-    for path in _modules(*(f"node/{package}" for package in own)):
+    for path in _modules("node/machine"):
         for name in _imports(path):
             if name.startswith(("node.", "protocols.run", "swarm.mode")):
                 assert name.startswith(allowed), f"{path.relative_to(ROOT)} imports {name}"
@@ -335,9 +367,9 @@ def test_only_entry_points_import_the_composition_root() -> None:
         path.relative_to(ROOT).as_posix()
         for path in _modules("node")
         if path.parent.name != "assembly"
-        and any(name.startswith("node.assembly") for name in _imports(path))
+        and any(name.startswith("node.daemon.assembly") for name in _imports(path))
     }
-    assert importers == {"node/cli/commands/run.py", "node/script/join.py"}
+    assert importers == {"node/commands/cli/commands/run.py", "node/commands/script/join.py"}
 
 
 def test_calls_between_peers_are_declared() -> None:

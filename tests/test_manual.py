@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import murmura
-from murmura.node.cli.entry import COMMANDS
+from murmura.node.commands.cli.entry import COMMANDS
 
 pytest.importorskip("myst_parser", reason="needs the extra `docs`")
 

@@ -24,7 +24,7 @@ from benchmarks.answers.faqs import FAQS, Fact, facts_of, write_table
 from benchmarks.bounds import measured_outside
 from benchmarks.own_data.daemons import murmura
 from benchmarks.workers import processor
-from murmura.node.create.fine_tuning import FACT_PASSES
+from murmura.node.commands.create.fine_tuning import FACT_PASSES
 from murmura.protocols.run import run_from_plain
 from murmura.swarm.hosting.threads import load_torch
 

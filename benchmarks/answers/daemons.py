@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.own_data.daemons import FLAGS, finish, murmura
-from murmura.node.control.local import LocalNode
+from murmura.node.machine.control.local import LocalNode
 
 
 @dataclass(frozen=True, slots=True)

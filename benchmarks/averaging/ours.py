@@ -14,9 +14,9 @@ import trio
 
 from benchmarks.averaging.cases import error_of, sample_of, vector_of
 from benchmarks.workers import answer_line
-from murmura.node.host.identity import Identity, verify_signature
-from murmura.node.p2pd.host import P2pdHost
-from murmura.node.p2pd.process import P2pdOptions
+from murmura.node.machine.host.identity import Identity, verify_signature
+from murmura.node.machine.p2pd.host import P2pdHost
+from murmura.node.machine.p2pd.process import P2pdOptions
 from murmura.protocols.averaging.settings import AveragingSpec
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.replies import Hello

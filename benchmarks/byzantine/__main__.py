@@ -22,7 +22,7 @@ from benchmarks.byzantine.cases import ROUNDS, Defence, Job, Outcome, run
 from benchmarks.byzantine.overhead import overhead
 from benchmarks.byzantine.report import figures
 from benchmarks.byzantine.verified import PROTOCOL_ATTACKS
-from murmura.node.host.limits import processor
+from murmura.node.machine.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
 from testkit.attacks.gradients import ATTACKS
 

@@ -18,7 +18,7 @@ from typing import Any, Final
 from benchmarks.byzantine.trial import Outcome, Trial, train
 from benchmarks.scaling.baseline import in_threads
 from benchmarks.scaling.runs import SHAKESPEARE, SMALL, single
-from murmura.node.host.limits import processor
+from murmura.node.machine.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
 from testkit.attacks.malicious import ATTACKS
 from testkit.swarm.data.texts import read_texts, write_dataset

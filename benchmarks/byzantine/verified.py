@@ -14,7 +14,7 @@ from typing import Any, Final, Literal
 import torch
 from torch import Tensor
 
-from murmura.node.host.identity import Identity, verify_signature
+from murmura.node.machine.host.identity import Identity, verify_signature
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.core import Received, Send
 from murmura.protocols.ids import PeerID

@@ -20,7 +20,7 @@ from pathlib import Path
 from benchmarks.collective.cases import OTHER_RATES, STEPS, Job, Outcome, run
 from benchmarks.collective.plots import draw
 from benchmarks.collective.report import figures
-from murmura.node.host.limits import processor
+from murmura.node.machine.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
 
 

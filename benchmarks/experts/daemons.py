@@ -11,10 +11,10 @@ from typing import Final
 import torch
 
 from benchmarks.own_data.daemons import FLAGS, finish, murmura
-from murmura.node.control.local import LocalNode
-from murmura.node.host.config import load
-from murmura.node.host.identity import Identity
-from murmura.node.results.opening import open_result
+from murmura.node.commands.results.opening import open_result
+from murmura.node.machine.control.local import LocalNode
+from murmura.node.machine.host.config import load
+from murmura.node.machine.host.identity import Identity
 from murmura.protocols.routed.card import Card
 from murmura.swarm.expert_library.expert import Key
 from murmura.swarm.routed.result import RoutedResult

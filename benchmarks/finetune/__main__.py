@@ -70,7 +70,7 @@ def compare(folder: Path, model: str, train: list[Example], test: list[Example])
     from benchmarks.finetune.scoring import answer_loss
     from benchmarks.real_models.models import model_folder
     from benchmarks.real_models.nodes import write_run
-    from murmura.node.run.file import read_run_file
+    from murmura.node.stored.run_file.reading import read_run_file
 
     base = model_folder(model)
     run_file = folder / "run.toml"

@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from murmura.node.control.local import MURMURA, LocalNode
+from murmura.node.machine.control.local import MURMURA, LocalNode
 
 _TIMEOUT_S: Final = 1200.0
 _POLL_S: Final = 1.0

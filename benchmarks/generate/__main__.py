@@ -18,8 +18,8 @@ import torch
 from benchmarks.generate.answers import TOKENS, Answer, Baseline, through_stages
 from benchmarks.generate.daemons import CLIENT, STAGES, WAIT_S, figure, finished_run, run_file
 from benchmarks.real_models.models import model_folder
-from murmura.node.control.local import LocalNode
-from murmura.node.results.stages import open_stages
+from murmura.node.commands.results.stages import open_stages
+from murmura.node.machine.control.local import LocalNode
 from murmura.swarm.huggingface.language_model import language_model
 from murmura.swarm.inference.model import LanguageModel
 from testkit.llama_cpp import gguf_perplexity_ratio

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from benchmarks.real_models.nodes import write_run
-from murmura.node.control.local import LocalNode
+from murmura.node.machine.control.local import LocalNode
 from testkit.processes.links import Links
 
 STAGES: Final = 3

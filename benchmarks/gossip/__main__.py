@@ -27,7 +27,7 @@ from benchmarks.gossip.liars import LIES
 from benchmarks.gossip.plots import draw
 from benchmarks.gossip.report import all_cases, with_liars
 from benchmarks.gossip.swarm import Curve
-from murmura.node.host.limits import processor
+from murmura.node.machine.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
 
 

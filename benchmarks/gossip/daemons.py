@@ -13,13 +13,13 @@ from typing import Any, Final
 
 import torch
 
-from murmura.node.demo.result import Options
-from murmura.node.demo.runner import train
-from murmura.node.demo.scenarios.gossip.plan import PEERS
-from murmura.node.demo.scenarios.gossip.scenario import LOOKS, GossipDemo
-from murmura.node.demo.scenarios.gossip.simulated import Course, Events, SimulatedSwarm
-from murmura.node.demo.screen import open_screen
-from murmura.node.run.file import read_run_file
+from murmura.node.commands.demo.result import Options
+from murmura.node.commands.demo.runner import train
+from murmura.node.commands.demo.scenarios.gossip.plan import PEERS
+from murmura.node.commands.demo.scenarios.gossip.scenario import LOOKS, GossipDemo
+from murmura.node.commands.demo.scenarios.gossip.simulated import Course, Events, SimulatedSwarm
+from murmura.node.commands.demo.screen import open_screen
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.swarm.learner.task import open_task
 

@@ -17,7 +17,7 @@ import torch
 from torch import Tensor
 
 from benchmarks.home_pipeline.model import stage_seconds
-from murmura.node.cli import main
+from murmura.node.commands.cli import main
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.swarm.pipeline.stage.model import HostedStage, LossResult
 from murmura.swarm.pipeline.transfer.shapes import stage_cut

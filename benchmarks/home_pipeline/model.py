@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.loopback import create_run
-from murmura.node.control.local import MURMURA
+from murmura.node.machine.control.local import MURMURA
 
 STAGES: Final = 3
 CONTEXT: Final = 512

@@ -10,8 +10,8 @@ from benchmarks.home_pipeline import model
 from benchmarks.home_pipeline.model import CONTEXT, LAYERS, STAGES, UPLOAD_MBIT_S
 from benchmarks.home_pipeline.team import Reading, open_team, wait
 from benchmarks.loopback import Members, run_command
-from murmura.node.control.local import LocalNode
-from murmura.node.run.file import read_run_file
+from murmura.node.machine.control.local import LocalNode
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, read_journal
 

@@ -18,8 +18,8 @@ from typing import Any, Final
 
 from benchmarks.home_pipeline.model import STAGES, UPLOAD_MBIT_S
 from benchmarks.loopback import USUAL, state_dir
-from murmura.node.control.local import LocalNode
 from murmura.node.errors import NodeError
+from murmura.node.machine.control.local import LocalNode
 from testkit.processes.homes import PORT, ROUTERS, Homes, open_homes
 
 _HOMES: Final = tuple(ROUTERS)[:STAGES]

@@ -17,8 +17,8 @@ from benchmarks.memory.pipeline import measure_lora, measure_replicas
 from benchmarks.memory.random_model import LLAMA_8B, LONG_CONTEXT, MINIMAL, write_random_model
 from benchmarks.memory.serving import measure_prompts, measure_tuned
 from benchmarks.memory.watching import GB
-from murmura.node.create.hub import model_on_disk
-from murmura.node.host.limits import processor
+from murmura.node.commands.create.hub import model_on_disk
+from murmura.node.machine.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
 
 BOUNDS: Final = {

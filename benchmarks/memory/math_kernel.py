@@ -8,7 +8,7 @@ COMMAND: Final = (sys.executable, "-m", "benchmarks.memory.math_kernel")
 if __name__ == "__main__":
     from torch.nn.attention import SDPBackend, sdpa_kernel
 
-    from murmura.node.cli import main
+    from murmura.node.commands.cli import main
 
     with sdpa_kernel(SDPBackend.MATH):  # it applies to all threads
         main()

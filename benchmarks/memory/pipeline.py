@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from benchmarks.memory.watching import GB, WatchedNode
 from benchmarks.real_models.nodes import write_run
-from murmura.node.control.local import stop_all
-from murmura.node.forecast.memory import Memory, forecasts, peak
-from murmura.node.run.file import read_run_file
+from murmura.node.machine.control.local import stop_all
+from murmura.node.stored.forecast.memory import Memory, forecasts, peak
+from murmura.node.stored.run_file.reading import read_run_file
 
 _TEXT: Final = str(Path(sysconfig.get_path("stdlib"), "argparse.py"))
 _STEPS: Final = 2

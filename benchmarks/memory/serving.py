@@ -19,7 +19,7 @@ from benchmarks.memory import math_kernel
 from benchmarks.memory.baseline import complete_with_peft
 from benchmarks.memory.daemons import Case, measure
 from benchmarks.memory.watching import GB, OPENER, peak_bytes
-from murmura.node.control.local import MURMURA
+from murmura.node.machine.control.local import MURMURA
 
 _PROMPT: Final = inspect.getsource(textwrap.TextWrapper)[:900]
 """About as many tokens as a training sequence."""

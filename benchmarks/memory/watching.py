@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from murmura.node.control.local import MURMURA, LocalNode
+from murmura.node.machine.control.local import MURMURA, LocalNode
 
 GB: Final = 10**9
 _POLL_S: Final = 0.25

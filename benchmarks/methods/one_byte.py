@@ -12,7 +12,7 @@ from safetensors.numpy import load_file
 
 from benchmarks.methods.memory import peak_memory
 from benchmarks.scaling.runs import SMALL
-from murmura.node.control.local import LocalNode
+from murmura.node.machine.control.local import LocalNode
 from testkit.virtual.runs import edited, new_file
 
 _FLAGS: Final = ("--device", "cpu", "--threads", "1", "--nice", "0", "--notices", "off")

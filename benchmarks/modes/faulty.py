@@ -9,7 +9,7 @@ from unittest.mock import patch
 import torch
 from torch import Tensor
 
-from murmura.node.cli import main
+from murmura.node.commands.cli import main
 from murmura.swarm.hosting.module import HostedModule
 
 _APPLY: Final = HostedModule.apply

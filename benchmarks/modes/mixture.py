@@ -19,7 +19,7 @@ from benchmarks.modes.training import (
     wait,
     write_run,
 )
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.kinds.opening import open_text
 from murmura.swarm.learner.task import TextTask
 

@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from benchmarks.loopback import Members, create_run, run_command
 from benchmarks.modes.texts import Corpus
-from murmura.node.control.local import LocalNode
-from murmura.node.run.file import read_run_file
+from murmura.node.machine.control.local import LocalNode
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.run import HuggingFaceSpec
 
 _TIMEOUT_S: Final = 1200.0

@@ -26,7 +26,7 @@ from benchmarks.observe.artefacts import exposure_cpu_unit, manifests_valid
 from benchmarks.observe.browser import page_first_paint_ms
 from benchmarks.observe.onlookers import ANSWER_S, Onlookers, get
 from benchmarks.workers import cpu_seconds_of, processor
-from murmura.node.control.local import MURMURA, LocalNode, stop_all
+from murmura.node.machine.control.local import MURMURA, LocalNode, stop_all
 from murmura.swarm.data.legacy.text import read_text
 
 AT_MOST: Final[dict[str, float]] = {

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.node.control.local import MURMURA, LocalNode
+from murmura.node.machine.control.local import MURMURA, LocalNode
 
 _STALLED_S: Final = 1200.0
 FLAGS: Final = ("--device", "cpu", "--threads", "1", "--nice", "0", "--notices", "off")

@@ -9,7 +9,7 @@ from pathlib import Path
 import torch
 
 from benchmarks.workers import answer_line
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.system.calls import usable_cores
 
 

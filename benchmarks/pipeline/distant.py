@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.node.control.local import MURMURA, LocalNode
+from murmura.node.machine.control.local import MURMURA, LocalNode
 from testkit.processes.homes import PORT, ROUTERS, open_homes
 from testkit.processes.pipeline_nodes import counted_per_second, step_in
 

@@ -26,7 +26,7 @@ from hivemind.utils.tensor_descr import BatchTensorDescriptor
 from torch import Tensor, nn
 
 from benchmarks.workers import answer_line
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.kinds.models.registry import build_stage

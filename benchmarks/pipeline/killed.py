@@ -13,9 +13,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.node.control.local import LocalNode
-from murmura.node.demo.scenarios.pipeline.accounts import Accounts, audit
-from murmura.node.host.limits import usage_of
+from murmura.node.commands.demo.scenarios.pipeline.accounts import Accounts, audit
+from murmura.node.machine.control.local import LocalNode
+from murmura.node.machine.host.limits import usage_of
 from murmura.swarm.pipeline.recovery.journal import read_journal
 from murmura.swarm.system.calls import usable_cores
 from testkit.processes.pipeline_nodes import USUAL, join, start, step_in

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.pipeline.slowed_node import SLOWER
-from murmura.node.control.local import LocalNode
+from murmura.node.machine.control.local import LocalNode
 from testkit.processes.pipeline_nodes import start, step_in, write_run
 
 STAGES: Final = 3

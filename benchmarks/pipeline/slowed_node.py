@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.node.cli import main
+from murmura.node.commands.cli import main
 from murmura.swarm.pipeline.stage.model import HostedStage
 
 BACKWARD: Final = 2.0

@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.node.control.local import LocalNode
+from murmura.node.machine.control.local import LocalNode
 from testkit.processes.pipeline_nodes import (
     RUN,
     USUAL,

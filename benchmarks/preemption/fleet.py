@@ -10,9 +10,9 @@ from types import TracebackType
 from typing import Any, Final
 
 from benchmarks.preemption.runs import STAGES
-from murmura.node.control.local import LocalNode
 from murmura.node.errors import NodeError
-from murmura.node.host.identity import Identity
+from murmura.node.machine.control.local import LocalNode
+from murmura.node.machine.host.identity import Identity
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.pipeline.recovery.journal import read_journal
 

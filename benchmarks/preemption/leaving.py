@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from benchmarks.preemption.fleet import Fleet, names_of, section_of, serves
 from benchmarks.preemption.runs import MICROBATCHES, STAGES, write_run
-from murmura.node.demo.scenarios.pipeline.accounts import merge_journals
+from murmura.node.commands.demo.scenarios.pipeline.accounts import merge_journals
 from murmura.protocols.pipeline.view import Record, View, coverage_problem
 
 TERMS: Final = 20

@@ -9,8 +9,8 @@ from typing import Any
 
 from safetensors.torch import load_file
 
-from murmura.node.control.local import MURMURA, LocalNode
 from murmura.node.errors import NodeError
+from murmura.node.machine.control.local import MURMURA, LocalNode
 
 
 def live_model(node: LocalNode, path: Path) -> dict[str, Any]:

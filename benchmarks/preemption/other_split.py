@@ -12,8 +12,8 @@ from typing import Any, Final
 from benchmarks.preemption.fleet import Fleet, names_of
 from benchmarks.preemption.models import checkpoint_model, difference, live_model
 from benchmarks.preemption.runs import write_run
-from murmura.node.control.local import MURMURA
 from murmura.node.errors import NodeError
+from murmura.node.machine.control.local import MURMURA
 
 _EVERY_STEPS: Final = 8
 _STEPS: Final = 24

@@ -13,7 +13,7 @@ from typing import Any, Final
 from benchmarks.preemption.fleet import Fleet, names_of
 from benchmarks.preemption.models import checkpoint_model, difference, live_model
 from benchmarks.preemption.runs import STAGES, write_run
-from murmura.node.demo.scenarios.pipeline.comparison import compare
+from murmura.node.commands.demo.scenarios.pipeline.comparison import compare
 from murmura.node.errors import NodeError
 from murmura.protocols.pipeline.view import Record
 

@@ -12,8 +12,8 @@ from typing import Any, Final
 from benchmarks.preemption.fleet import WAIT_S, section_of
 from benchmarks.preemption.runs import write_run
 from benchmarks.workers import cpu_seconds_of
-from murmura.node.control.local import LocalNode
 from murmura.node.errors import NodeError
+from murmura.node.machine.control.local import LocalNode
 
 PAIRS: Final = 10
 _SPAN_S: Final = 5.0

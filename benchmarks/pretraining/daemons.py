@@ -15,7 +15,7 @@ from typing import Final
 
 from benchmarks.pretraining.steps import STEPS, Step, read_steps, tokens_repeated, wait_share
 from benchmarks.utilization.records import RECORDS, SAMPLE_S
-from murmura.node.control.local import MURMURA, LocalNode
+from murmura.node.machine.control.local import MURMURA, LocalNode
 from testkit.fakes import local_hub
 
 _TRACED: Final = (sys.executable, "-m", "benchmarks.pretraining.traced")

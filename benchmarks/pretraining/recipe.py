@@ -13,9 +13,9 @@ from typing import Final
 from tokenizers import ByteLevelBPETokenizer
 from transformers import PreTrainedTokenizerFast
 
-from murmura.node.create.architecture import Llama
-from murmura.node.create.choices import Choices
-from murmura.node.create.run_file import create_run_file
+from murmura.node.commands.create.architecture import Llama
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.run_file import create_run_file
 from murmura.protocols.run import AdamWSpec, RunSpec, run_from_plain
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task

@@ -14,7 +14,7 @@ from typing import Any
 from benchmarks.pretraining.steps import STEPS, Step
 from benchmarks.utilization.emulated import Emulation
 from benchmarks.utilization.records import RECORDS, SAMPLE_S
-from murmura.node.cli import main
+from murmura.node.commands.cli import main
 from murmura.swarm.collective.workloads.planned import PlannedWorkload
 from murmura.swarm.data.sequences import PADDING
 from murmura.swarm.learner.batch import Batch

@@ -12,9 +12,9 @@ from typing import Any, Final
 import trio
 
 from benchmarks.workers import answer_line
-from murmura.node.host.identity import Identity
-from murmura.node.p2pd.host import P2pdHost
-from murmura.node.p2pd.process import P2pdOptions
+from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.p2pd.host import P2pdHost
+from murmura.node.machine.p2pd.process import P2pdOptions
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.ports import Stream, StreamClosedError
 from murmura.protocols.replies import Hello

@@ -6,8 +6,8 @@ import time
 from typing import Any, Final
 
 from benchmarks.reach.nodes import HELPS, Nodes, nodes_at_home
-from murmura.node.demo.scenarios.pipeline.accounts import audit
-from murmura.node.demo.scenarios.pipeline.plan import MICROBATCHES, STAGES
+from murmura.node.commands.demo.scenarios.pipeline.accounts import audit
+from murmura.node.commands.demo.scenarios.pipeline.plan import MICROBATCHES, STAGES
 from murmura.swarm.pipeline.recovery.journal import read_journal
 from testkit.processes.homes import PUBLIC, ROUTERS
 

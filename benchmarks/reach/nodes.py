@@ -10,9 +10,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
-from murmura.node.control.local import MURMURA, LocalNode
-from murmura.node.demo.scenarios.pipeline.plan import make_plan
+from murmura.node.commands.demo.scenarios.pipeline.plan import make_plan
 from murmura.node.errors import NodeError
+from murmura.node.machine.control.local import MURMURA, LocalNode
 from testkit.patience import PATIENCE_S
 from testkit.processes.homes import PORT, Homes, Router, open_homes
 

@@ -86,7 +86,7 @@ def main(
 def pipeline(folder: Path, model: Path, text: Path, steps: int, *, rank: int = 0) -> dict[str, Any]:
     """Train three stages in three daemons, then the same in this process, and compare."""
     from benchmarks.real_models.nodes import planned, train, write_run
-    from murmura.node.run.file import read_run_file
+    from murmura.node.stored.run_file.reading import read_run_file
     from murmura.swarm.huggingface.network import build_whole
     from murmura.swarm.pipeline.reference import (
         held_out_loss,
@@ -132,7 +132,7 @@ def collective(
 ) -> dict[str, Any]:
     """Train the whole model on two nodes, which average once in the middle and once at the end."""
     from benchmarks.real_models.nodes import planned, train, write_run
-    from murmura.node.run.file import read_run_file
+    from murmura.node.stored.run_file.reading import read_run_file
     from murmura.swarm.huggingface.network import build_whole
     from murmura.swarm.learner.task import open_task
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from safetensors.torch import load_file, save_file
 
-from murmura.node.create.hub import model_on_disk
+from murmura.node.commands.create.hub import model_on_disk
 from murmura.swarm.huggingface.gguf import unpack_gguf
 from murmura.swarm.model_files.folder import (
     CONFIG,

@@ -13,8 +13,8 @@ from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.node.cli.commands.new import run_file_for
-from murmura.node.control.local import MURMURA, LocalNode, stop_all
+from murmura.node.commands.cli.commands.new import run_file_for
+from murmura.node.machine.control.local import MURMURA, LocalNode, stop_all
 from murmura.protocols.run.training import TrainingSpec
 
 WAIT_S: Final = 1800.0

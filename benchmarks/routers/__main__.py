@@ -21,7 +21,7 @@ import torch
 
 from benchmarks.routers.trial import Outcome, train
 from benchmarks.scaling.runs import SHAKESPEARE
-from murmura.node.host.limits import processor
+from murmura.node.machine.host.limits import processor
 from murmura.protocols.run import RunSpec, run_from_plain
 from murmura.swarm.data.legacy.text import read_text
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.affinity import allowed_cores
-from murmura.node.control.local import MURMURA, LocalNode
+from murmura.node.machine.control.local import MURMURA, LocalNode
 
 _POLL_S: Final = 0.5
 _TIMEOUT_S: Final = 900.0

@@ -22,7 +22,7 @@ from transformers import LlamaConfig, PreTrainedTokenizerFast
 from benchmarks.bounds import outside
 from benchmarks.utilization.daemons import Case, measure
 from benchmarks.workers import processor
-from murmura.node.control.local import MURMURA
+from murmura.node.machine.control.local import MURMURA
 from murmura.swarm.huggingface.causal_lm import skeleton
 
 AT_LEAST: Final = {"utilization": 0.95}

@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 
 from benchmarks.utilization import records
 from benchmarks.utilization.records import Record, missed_rounds, of_kind, steady_figures
-from murmura.node.control.local import LocalNode
+from murmura.node.machine.control.local import LocalNode
 
 T = TypeVar("T")
 _EMULATED: Final = (sys.executable, "-m", "benchmarks.utilization.emulated")

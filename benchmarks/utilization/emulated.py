@@ -21,7 +21,7 @@ import torch
 from torch import Tensor
 
 from benchmarks.utilization.records import RECORDS, SAMPLE_S, Kind, Record
-from murmura.node.cli import main
+from murmura.node.commands.cli import main
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import Caller
 from murmura.swarm.collective.replay import REPLAY_SERVICE

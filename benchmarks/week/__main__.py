@@ -24,7 +24,7 @@ if __name__ == "__main__" and sys.flags.hash_randomization:  # sets must have th
 from benchmarks.week.findings import FAILURES, Findings
 from benchmarks.week.plans import MODES, plan_of
 from benchmarks.week.week import play_week
-from murmura.node.host.limits import processor
+from murmura.node.machine.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
 from testkit.world.world import load_modules
 

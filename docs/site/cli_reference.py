@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import click
 
-from murmura.node.cli.entry import murmura
+from murmura.node.commands.cli.entry import murmura
 
 
 def page() -> Iterator[str]:

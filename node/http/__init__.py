@@ -1,1 +1,1 @@
-"""The node's HTTP metrics, health checks and status page. Imported only if `http_listen` is set."""
+"""The web routes that the daemon and `murmura serve` listen on. Imported only if they do."""

@@ -15,7 +15,7 @@ from werkzeug.exceptions import HTTPException
 
 from murmura.node.http.access import Access, Asked
 from murmura.node.http.metrics import Metrics
-from murmura.node.status_view.view import view_of
+from murmura.node.stored.status_view.view import view_of
 
 log = logging.getLogger(__name__)
 

@@ -134,7 +134,7 @@ _LOOP_LAG: Final = Unit.MILLISECONDS
 
 
 def families(status: Status) -> Iterator[Family]:
-    """Yield every family of metrics of a node with this status (node.monitoring.status.build_status)."""
+    """Yield every family of metrics of a node with this status (node.daemon.monitoring.status.build_status)."""
     yield _labelled(
         "node_info",
         "This node's identity; always 1.",

@@ -17,15 +17,20 @@ from quart_trio import QuartTrio
 from werkzeug.exceptions import HTTPException, RequestEntityTooLarge
 
 from murmura.node.errors import ControlError, NodeError
-from murmura.node.host.clock import unix_s
 from murmura.node.http.access import HEALTH, Access
 from murmura.node.http.app import current_request
+from murmura.node.http.completions.choices import choices_of
+from murmura.node.http.completions.requests import (
+    BODY_BYTES_MAX,
+    Request,
+    chat_request,
+    text_request,
+)
+from murmura.node.http.completions.responses import Reply
+from murmura.node.http.completions.scheduler import QueueFullError, Scheduler
 from murmura.node.http.listener import CONNECTION, CONNECTIONS_MAX, BoundedListener
 from murmura.node.http.server import REQUEST_S, serve_app
-from murmura.node.serving.choices import choices_of
-from murmura.node.serving.requests import BODY_BYTES_MAX, Request, chat_request, text_request
-from murmura.node.serving.responses import Reply
-from murmura.node.serving.scheduler import QueueFullError, Scheduler
+from murmura.node.machine.host.clock import unix_s
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.inference.model import ContextError, LanguageModel, RequestError
 

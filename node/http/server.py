@@ -14,8 +14,8 @@ from hypercorn.typing import Framework, LifespanState
 from hypercorn.utils import wrap_app
 
 from murmura.node.errors import BusyError, ConfigError, NodeError
-from murmura.node.host.http_address import HttpAddress
 from murmura.node.http.listener import CONNECTION, BoundedListener, DeadlineStream
+from murmura.node.machine.host.http_address import HttpAddress
 
 log = logging.getLogger(__name__)
 

@@ -1,1 +1,1 @@
-"""What a node is regardless of its run: identity, network, limits, clock and lifecycle."""
+"""Layer 1: what a node is regardless of its run. Host, transport, DHT, reachability and lifecycle."""

@@ -11,18 +11,18 @@ from typing import Any, Final, Protocol
 import trio
 
 from murmura.node.errors import NodeError
-from murmura.node.host.clock import ClockSkew, WallClock
-from murmura.node.host.config import NodeConfig
-from murmura.node.host.lag import LagMeter
-from murmura.node.host.limits import MemoryLimit, Usage
-from murmura.node.host.paths import Paths
-from murmura.node.lifecycle.duplicate import DuplicateWatch
-from murmura.node.lifecycle.overtime import Overtime
-from murmura.node.lifecycle.pausing import PausingService
-from murmura.node.lifecycle.state import NodeLifecycle
+from murmura.node.machine.banning import Banning
+from murmura.node.machine.host.clock import ClockSkew, WallClock
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.machine.host.lag import LagMeter
+from murmura.node.machine.host.limits import MemoryLimit, Usage
+from murmura.node.machine.host.paths import Paths
+from murmura.node.machine.lifecycle.duplicate import DuplicateWatch
+from murmura.node.machine.lifecycle.overtime import Overtime
+from murmura.node.machine.lifecycle.pausing import PausingService
+from murmura.node.machine.lifecycle.state import NodeLifecycle
 from murmura.node.machine.network import Network
-from murmura.node.p2pd.relay import Relay
-from murmura.node.security.banning import Banning
+from murmura.node.machine.p2pd.relay import Relay
 from murmura.node.services import ServiceGroup
 from murmura.protocols.duplicate import Start
 from murmura.protocols.frames import Limits

@@ -13,19 +13,19 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from murmura.node.dht.client import DhtDirectory
-from murmura.node.host.clock import unix_s
-from murmura.node.host.config import NodeConfig
-from murmura.node.host.http_address import parse_address
-from murmura.node.host.identity import Identity, verify_signature
-from murmura.node.host.paths import Paths
+from murmura.node.machine.dht.client import DhtDirectory
+from murmura.node.machine.host.clock import unix_s
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.machine.host.http_address import parse_address
+from murmura.node.machine.host.identity import Identity, verify_signature
+from murmura.node.machine.host.paths import Paths
+from murmura.node.machine.p2pd.addresses import at_announced_ports, of_this_machine
+from murmura.node.machine.p2pd.dialling import Introduce
+from murmura.node.machine.p2pd.host import P2pdHost
+from murmura.node.machine.p2pd.kept_ports import KeptPorts
+from murmura.node.machine.p2pd.process import P2pdOptions
 from murmura.node.machine.public_address import router_addresses
 from murmura.node.machine.rented import with_mapped_port
-from murmura.node.p2pd.addresses import at_announced_ports, of_this_machine
-from murmura.node.p2pd.dialling import Introduce
-from murmura.node.p2pd.host import P2pdHost
-from murmura.node.p2pd.kept_ports import KeptPorts
-from murmura.node.p2pd.process import P2pdOptions
 from murmura.node.services import Service
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Directory, Host

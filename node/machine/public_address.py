@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from murmura.node.host.config import NodeConfig
+from murmura.node.machine.host.config import NodeConfig
 from murmura.protocols import stun
 from murmura.protocols.punching import ports_of
 

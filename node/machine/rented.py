@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from murmura.node.errors import NodeError
-from murmura.node.p2pd.addresses import check_can_listen
+from murmura.node.machine.p2pd.addresses import check_can_listen
 from murmura.protocols.addresses import announce_problem
 
 _PROVIDERS: Final = {"RUNPOD_PUBLIC_IP": "RUNPOD_TCP_PORT_", "PUBLIC_IPADDR": "VAST_TCP_PORT_"}

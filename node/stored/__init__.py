@@ -1,1 +1,1 @@
-"""The runs in a state directory: listing and exporting them without a running node."""
+"""Layer 2: what needs no running node. Stored runs, their forecasts, and the view of a status."""

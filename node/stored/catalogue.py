@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Final
 
 from murmura.node.errors import NodeError, NotRunningError
-from murmura.node.host.paths import Paths
-from murmura.node.run.disk import stored_spec
-from murmura.node.run.file import read_run_file
+from murmura.node.machine.host.paths import Paths
+from murmura.node.stored.run.disk import stored_spec
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import shown

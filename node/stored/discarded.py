@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from murmura.node.run.disk import EARLIER
+from murmura.node.stored.run.disk import EARLIER
 from murmura.node.stored.runs import amendments_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import counted

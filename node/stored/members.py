@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
-from murmura.node.history.contributions import read_ledger
 from murmura.node.modes import info_of
-from murmura.node.run.membership import kept_addresses
+from murmura.node.stored.history.contributions import read_ledger
+from murmura.node.stored.run.membership import kept_addresses
 from murmura.protocols.ids import PeerID
 from murmura.protocols.invite import check_address
 

@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from murmura.node.host.paths import Paths
+from murmura.node.machine.host.paths import Paths
 from murmura.node.modes import info_of
-from murmura.node.run.disk import EARLIER, GIVEN_UP, tree_bytes
-from murmura.node.run.model_store import DOWNLOAD
 from murmura.node.stored.catalogue import Entry
 from murmura.node.stored.removal import starting_points
+from murmura.node.stored.run.disk import EARLIER, GIVEN_UP, tree_bytes
+from murmura.node.stored.run.model_store import DOWNLOAD
 from murmura.node.stored.runs import read_stored
 from murmura.node.stored.summary import summarize
 from murmura.protocols.run import RunSpec

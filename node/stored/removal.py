@@ -10,16 +10,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from murmura.node.control.client import running_status
 from murmura.node.errors import BusyError, NodeError
-from murmura.node.host.paths import Paths
-from murmura.node.run import model_store
-from murmura.node.run.disk import checkpoint_bytes
-from murmura.node.run.file_places import MODEL
-from murmura.node.run.in_use import reserving
-from murmura.node.run.last_run import forget_run, last_data_of
+from murmura.node.machine.control.client import running_status
+from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.catalogue import Entry, catalogue, generated_files
-from murmura.node.team.store import Teams
+from murmura.node.stored.run import model_store
+from murmura.node.stored.run.disk import checkpoint_bytes
+from murmura.node.stored.run.in_use import reserving
+from murmura.node.stored.run.last_run import forget_run, last_data_of
+from murmura.node.stored.run_file.file_places import MODEL
+from murmura.node.stored.team.store import Teams
 from murmura.protocols.shown import size_text
 from murmura.swarm.state.checkpoint import Checkpoint
 from murmura.swarm.state.start import FETCHED, checkpoints_for

@@ -6,17 +6,17 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from murmura.node.host.paths import KEPT_RUN, Paths
-from murmura.node.run.disk import stored_spec
-from murmura.node.run.file_places import with_model_folder
-from murmura.node.run.last_run import addressed_run
+from murmura.node.machine.host.paths import KEPT_RUN, Paths
+from murmura.node.stored.run.disk import stored_spec
+from murmura.node.stored.run.last_run import addressed_run
+from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.swarm.state.inventory import StoredRun, read_inventory
 from murmura.swarm.state.start import AMENDMENTS
 
 if TYPE_CHECKING:
-    from murmura.node.amendments.store import Store
+    from murmura.node.stored.amendments.store import Store
 
 
 def stored_runs(state_dir: Path, also: Sequence[Path] = ()) -> Iterator[StoredRun]:
@@ -54,7 +54,7 @@ def _original(folder: Path, run_id: RunID) -> RunSpec | None:
 def amendments_of(folder: Path, run_id: RunID) -> Store | None:
     if not (folder / AMENDMENTS).exists() or (original := _original(folder, run_id)) is None:
         return None
-    from murmura.node.amendments.store import Store  # loads cryptography
+    from murmura.node.stored.amendments.store import Store  # loads cryptography
 
     return Store(folder, original)
 

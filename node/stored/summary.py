@@ -7,11 +7,11 @@ from contextlib import suppress
 from typing import Any
 
 from murmura.node.errors import NodeError
-from murmura.node.history.metrics_file import MetricsFile
 from murmura.node.modes import info_of
-from murmura.node.run import model_store
-from murmura.node.run.disk import tree_bytes
 from murmura.node.stored.catalogue import Entry
+from murmura.node.stored.history.metrics_file import MetricsFile
+from murmura.node.stored.run import model_store
+from murmura.node.stored.run.disk import tree_bytes
 from murmura.node.stored.runs import amendments_of, read_stored
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode

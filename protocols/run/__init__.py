@@ -2,7 +2,7 @@
 
 A run has a mode, and a settings table of the same name. Each table is defined beside the core that reads
 it, and registered in `protocols.run.tables`. Local settings (threads, rates, paths) are in
-`node.host.config`. TOML parsing, with line numbers and hints, is in `node.run.file`.
+`node.machine.host.config`. TOML parsing, with line numbers and hints, is in `node.stored.run_file.reading`.
 """
 
 from murmura.protocols.run.data import (

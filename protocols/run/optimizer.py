@@ -19,7 +19,7 @@ class ScheduleSpec:
     """The learning-rate schedule: linear warmup, then a decay to `lr_min`.
 
     Defaults are resolved before hashing, so nodes with the same run ID train alike in any release.
-    If a default changes, the same file gives a new run ID; `node.run.file` then resumes the run
+    If a default changes, the same file gives a new run ID; `node.stored.run_file.reading` then resumes the run
     that it already knows.
     """
 

@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 import torch
 
-from murmura.node.cli.entry import run
-from murmura.node.training import gpu_watch
+from murmura.node.commands.cli.entry import run
+from murmura.node.daemon.training import gpu_watch
 from murmura.swarm.answers import general, sampled
 from murmura.swarm.hosting import device
 from murmura.swarm.hosting.errors import DeviceError

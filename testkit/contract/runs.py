@@ -5,7 +5,7 @@ import re
 import torch
 from click.testing import CliRunner
 
-from murmura.node.cli.entry import murmura as cli
+from murmura.node.commands.cli.entry import murmura as cli
 from testkit.swarm.data.corpus.runs import write_rows
 from testkit.swarm.export.gguf.exports import write_mixture
 from testkit.swarm.huggingface.families import write_family

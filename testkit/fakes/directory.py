@@ -13,8 +13,8 @@ from functools import lru_cache
 
 import trio
 
-from murmura.node.dht.record_cache import RecordCache
-from murmura.node.host.identity import verify_signature
+from murmura.node.machine.dht.record_cache import RecordCache
+from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord, Signer
 from murmura.protocols.records import (

@@ -15,9 +15,9 @@ import trio
 
 from murmura.moe.model import build_feed_forward
 from murmura.moe.placing import ExpertPlacing
-from murmura.node.host.config import load
-from murmura.node.host.identity import verify_signature
-from murmura.node.run.checkpoints import Checkpoints
+from murmura.node.machine.host.config import load
+from murmura.node.machine.host.identity import verify_signature
+from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.protocols.moe import placement
 from murmura.protocols.moe.messages import (
     EXPERTS_SERVICE,

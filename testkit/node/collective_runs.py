@@ -8,10 +8,10 @@ from typing import Any
 
 import trio
 
-from murmura.node.participation.participation import Participation
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.daemon.training.building import build_services
+from murmura.node.daemon.training.service import TrainingService
 from murmura.node.services import ServiceGroup
-from murmura.node.training.building import build_services
-from murmura.node.training.service import TrainingService
 from testkit import virtual_time
 from testkit.node.nodes import World, open_world
 from testkit.patience import PATIENCE_S

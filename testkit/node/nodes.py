@@ -11,17 +11,17 @@ from typing import Any
 
 import trio
 
-from murmura.node.assembly.parts import assemble
-from murmura.node.assembly.public import serve_public
-from murmura.node.assembly.startup import Startup, _amended
-from murmura.node.host.config import load
-from murmura.node.host.identity import Identity
-from murmura.node.lifecycle.state import NodeLifecycle
+from murmura.node.daemon.assembly.parts import assemble
+from murmura.node.daemon.assembly.public import serve_public
+from murmura.node.daemon.assembly.startup import Startup, _amended
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.machine.host.config import load
+from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.lifecycle.state import NodeLifecycle
 from murmura.node.machine.network import Network
+from murmura.node.machine.reachability.punching import Punching
 from murmura.node.machine.timekeeping import Timekeeping
-from murmura.node.participation.participation import Participation
-from murmura.node.reachability.punching import Punching
-from murmura.node.run.membership import resolve
+from murmura.node.stored.run.membership import resolve
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
 from testkit.fakes.directory import MemoryDht

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from murmura.node.cli.commands.new import run_file_for
+from murmura.node.commands.cli.commands.new import run_file_for
 from testkit.swarm.data.corpus.runs import edited, faq, write_rows
 from testkit.swarm.huggingface.folders import write_letters
 

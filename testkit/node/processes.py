@@ -1,4 +1,4 @@
-"""Real daemons for tests: node.control.local's, with an empty home and what tests ask of them."""
+"""Real daemons for tests: node.machine.control.local's, with an empty home and what tests ask of them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from murmura.node.control.local import MURMURA, LocalNode
+from murmura.node.machine.control.local import MURMURA, LocalNode
 from testkit.node.nodes import RUN_TOML
 from testkit.patience import PATIENCE_S
 

@@ -4,7 +4,7 @@ import torch
 from safetensors.torch import load_file
 
 import murmura
-from murmura.node.cli.entry import run as cli
+from murmura.node.commands.cli.entry import run as cli
 from testkit.node.collective_runs import finished, play, train, until
 from testkit.node.nodes import invite_of
 from testkit.node.runs import sha256_of_text

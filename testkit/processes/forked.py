@@ -22,9 +22,9 @@ from testkit.node.processes import Daemon
 
 _CLONE_NEWNET: Final = 0x40000000
 _LOADED_BEFORE: Final = [
-    "murmura.node.cli.commands.run",
-    "murmura.node.assembly.daemon",
-    "murmura.node.training.service",
+    "murmura.node.commands.cli.commands.run",
+    "murmura.node.daemon.assembly.daemon",
+    "murmura.node.daemon.training.service",
     "murmura.swarm.gossip.mode",
     "murmura.swarm.pipeline.mode",
     "murmura.swarm.collective.mode",
@@ -134,7 +134,7 @@ def _be_a_node(
     if program is not None:
         program()
         return
-    from murmura.node.cli import main
+    from murmura.node.commands.cli import main
     from testkit.processes.points import install
 
     install(Path(witness))

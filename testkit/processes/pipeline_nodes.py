@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.node.control.local import MURMURA, LocalNode
+from murmura.node.machine.control.local import MURMURA, LocalNode
 from murmura.swarm.data.legacy.text import read_text
 
 PATTERN: Final = "{stdlib}/*.py"

@@ -1,7 +1,7 @@
 """A run with an owner, and chains of amendments to it."""
 
-from murmura.node.host.identity import Identity
-from murmura.node.host.identity import verify_signature as verify
+from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.host.identity import verify_signature as verify
 from murmura.protocols.amendments.amendment import Amendment, Phase
 from murmura.protocols.amendments.chain import Chain, Signed
 from murmura.protocols.run import run_from_plain

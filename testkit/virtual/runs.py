@@ -7,8 +7,8 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
-from murmura.node.create.choices import Choices
-from murmura.node.create.run_file import create_run_file
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.run_file import create_run_file
 from murmura.protocols.run import RunSpec, run_from_plain
 
 

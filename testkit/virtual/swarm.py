@@ -19,7 +19,7 @@ from unittest import mock
 import trio
 import trio.testing
 
-from murmura.node.host.identity import verify_signature
+from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.frames import Limits

@@ -11,11 +11,11 @@ from typing import Any, Final
 
 import trio
 
-from murmura.node.host.clock import unix_s
+from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.network import Network
-from murmura.node.p2pd.framing import encode_delimited
-from murmura.node.p2pd.hop import HOP, STOP, Status, read_message
-from murmura.node.p2pd.hop_pb2 import HopMessage, RelayPeer, StopMessage
+from murmura.node.machine.p2pd.framing import encode_delimited
+from murmura.node.machine.p2pd.hop import HOP, STOP, Status, read_message
+from murmura.node.machine.p2pd.hop_pb2 import HopMessage, RelayPeer, StopMessage
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import (
     PeerUnreachableError,

@@ -14,15 +14,15 @@ from typing import Any, Final
 
 import trio
 
-from murmura.node.assembly.daemon import restart_arguments, run_once
-from murmura.node.cli import entry
-from murmura.node.cli.commands.run import Launcher
-from murmura.node.host.clock import unix_s
-from murmura.node.host.config import EffectiveSettings
-from murmura.node.host.identity import Identity
-from murmura.node.monitoring.status import build_status
-from murmura.node.participation.participation import Participation
-from murmura.node.run.last_run import RESTARTED
+from murmura.node.commands.cli import entry
+from murmura.node.commands.cli.commands.run import Launcher
+from murmura.node.daemon.assembly.daemon import restart_arguments, run_once
+from murmura.node.daemon.monitoring.status import build_status
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.machine.host.clock import unix_s
+from murmura.node.machine.host.config import EffectiveSettings
+from murmura.node.machine.host.identity import Identity
+from murmura.node.stored.run.last_run import RESTARTED
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import Progress

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from murmura.node.relay.services import RelayServices
+from murmura.node.daemon.relay.services import RelayServices
 from murmura.protocols.relay_access import SECRET_BYTES, RelayLocation, RelayToken
 from murmura.swarm.calls import Rates
 from testkit.fakes.signer import SeededSigner

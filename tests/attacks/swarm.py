@@ -11,7 +11,7 @@ from typing import Any
 
 import trio
 
-from murmura.node.host.identity import verify_signature
+from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.averaging.settings import AveragingSpec
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.frames import Limits

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from benchmarks.finetune.__main__ import TEST_ROWS, TRAIN_ROWS, broken_bounds, main
 from benchmarks.finetune.data import copy_rows
 from benchmarks.real_models.nodes import write_run
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.data.corpus.order import sample_at
 from testkit.node.processes import REPOSITORY
 from testkit.swarm.huggingface.families import write_family

@@ -10,7 +10,7 @@ import pytest
 from benchmarks.real_models.__main__ import broken_bounds, mean_length
 from benchmarks.real_models.models import with_layers
 from benchmarks.real_models.nodes import write_run
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from testkit.swarm.huggingface.folders import make_folder, transformers, write_letters
 
 GOOD = {

@@ -12,7 +12,7 @@ import pytest
 from benchmarks.week.events.table import EVENTS
 from benchmarks.week.group import SETUPS
 from benchmarks.week.plans import plan_of
-from murmura.node.cli.entry import murmura
+from murmura.node.commands.cli.entry import murmura
 from murmura.node.modes import MODES
 from testkit.node.processes import REPOSITORY
 from testkit.world.kinds import KINDS

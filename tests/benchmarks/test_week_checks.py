@@ -57,11 +57,11 @@ BUGS = {
     "silent_losses": (
         during("stop", "evening"),
         {
-            "node.run.checkpoints.Checkpoints.scan": nothing,
-            "node.run.begun.StartMarker.without_us": lambda self: False,
+            "node.stored.checkpoints.service.Checkpoints.scan": nothing,
+            "node.stored.run.begun.StartMarker.without_us": lambda self: False,
         },
     ),
-    "unfinished": (Plan("gossip", "job"), {"node.completion.job.Job.run": forever}),
+    "unfinished": (Plan("gossip", "job"), {"node.daemon.completion.job.Job.run": forever}),
     "models_differing": (GOSSIP, {"swarm.export.writing.write_tensors": drifting_exports(0)}),
     "false_health_reports": (GOSSIP, {"protocols.health.Health.problem": lambda *_: "injected"}),
     "silent_stalls": (
@@ -72,10 +72,13 @@ BUGS = {
         dataclasses.replace(GOSSIP, after_the_end=(Pair("stop", "return"),)),
         {"swarm.export.writing.write_tensors": drifting_exports(3)},
     ),
-    "failed_exports": (during("stop", "pause"), {"node.stored.export.export_runs": refuse}),
+    "failed_exports": (
+        during("stop", "pause"),
+        {"node.commands.results.stored_export.export_runs": refuse},
+    ),
     "lost_on_leave": (
         during("leave", "leave", Plan("moe, full machines", "guests")),
-        {"node.control.handlers.replacing._hand_over": no_handover},
+        {"node.daemon.handlers.replacing._hand_over": no_handover},
     ),
 }
 ROUTED = Plan("routed", "relay")

@@ -2,9 +2,9 @@
 
 import pytest
 
-from murmura.node.export.destination import exported_run
 from murmura.node.modes import MODES
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.exports.destination import exported_run
+from murmura.node.stored.run_file.reading import read_run_file
 from testkit.contract.members import Member
 from testkit.contract.runs import write_run
 from testkit.node.processes import daemons

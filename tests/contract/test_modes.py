@@ -10,10 +10,10 @@ from contextlib import ExitStack, contextmanager
 import pytest
 from safetensors.torch import load_file
 
-from murmura.node.control.local import stop_all
 from murmura.node.errors import NodeError
+from murmura.node.machine.control.local import stop_all
 from murmura.node.modes import MODES
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.run.traits import Feature
 from testkit.contract.launcher import DEVICE_FAULT, DIVERGENCE, FULL_DISK, SLOW_STEPS

@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-from murmura.node.host.config import KEYS, env_name
+from murmura.node.machine.host.config import KEYS, env_name
 from testkit.patience import PATIENCE_S
 from tests.kind_questions import PACKAGES
 

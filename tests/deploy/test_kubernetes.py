@@ -13,10 +13,10 @@ from typing import Any, Final
 
 import pytest
 
-from murmura.node.host.config import KEYS, NodeConfig, env_name, load
-from murmura.node.host.http_address import parse_address
+from murmura.node.daemon.monitoring.liveness import TASK_S_MAX
 from murmura.node.http.access import HEALTH
-from murmura.node.monitoring.liveness import TASK_S_MAX
+from murmura.node.machine.host.config import KEYS, NodeConfig, env_name, load
+from murmura.node.machine.host.http_address import parse_address
 from testkit.patience import PATIENCE_S
 
 yaml = pytest.importorskip("yaml")

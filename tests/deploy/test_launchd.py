@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from murmura.node.host.config import NodeConfig
+from murmura.node.machine.host.config import NodeConfig
 from testkit.node.processes import REPOSITORY
 from testkit.patience import PATIENCE_S
 

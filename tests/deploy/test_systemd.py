@@ -12,10 +12,10 @@ from typing import Final
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.cli.commands.run import command
-from murmura.node.host.config import NodeConfig
-from murmura.node.monitoring.heartbeat import MEASURE_EVERY_S
-from murmura.node.user_service.definitions import systemd_unit
+from murmura.node.commands.cli.commands.run import command
+from murmura.node.commands.user_service.definitions import systemd_unit
+from murmura.node.daemon.monitoring.heartbeat import MEASURE_EVERY_S
+from murmura.node.machine.host.config import NodeConfig
 from testkit.patience import PATIENCE_S
 
 UNITS: Final = Path(__file__).resolve().parents[2] / "deploy" / "systemd"

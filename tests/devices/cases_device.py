@@ -10,7 +10,7 @@ import pytest
 import torch
 from torch import nn
 
-from murmura.node.doctor.gpu_check import check_gpus
+from murmura.node.commands.doctor.gpu_check import check_gpus
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.device import find_device, find_devices, free_bytes, precision

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 import torch
 
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.hosting.speedups import Speedups
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 import torch
 
-from murmura.node.doctor.gpu_check import check_gpus
+from murmura.node.commands.doctor.gpu_check import check_gpus
 from murmura.node.errors import ConfigError
-from murmura.node.host.config import NodeConfig
-from murmura.node.run.file import check_node_options, options_of, read_run_file
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.stored.run_file.reading import check_node_options, options_of, read_run_file
 from murmura.swarm.hosting import device
 from murmura.swarm.hosting.errors import DeviceError
 from tests.devices.card import CARD, NAME

@@ -8,7 +8,7 @@ import pytest
 import torch
 
 import murmura
-from murmura.node.script.attach import attach
+from murmura.node.commands.script.attach import attach
 from murmura.swarm.learner.sample import Turns
 from testkit.contract import runs as contract_runs
 from testkit.node.collective_runs import play, train, until

@@ -4,8 +4,8 @@ import pytest
 import torch
 import trio
 
-from murmura.node.run.file import read_run_file
-from murmura.node.training import gpu_watch
+from murmura.node.daemon.training import gpu_watch
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.hosting import memory
 from murmura.swarm.learner import microbatches
 from murmura.swarm.learner.learner import Learner
@@ -146,5 +146,5 @@ def test_the_status_names_an_unused_gpu_and_the_remedy(
 
     setattr(card, fault, 0)
     machine_with(tmp_path / "root", monkeypatch, "dev/dxg", listed=listed)
-    monkeypatch.setattr("murmura.node.host.gpu_memory._free_bytes", lambda _: ())
+    monkeypatch.setattr("murmura.node.machine.host.gpu_memory._free_bytes", lambda _: ())
     on_a_node(tmp_path, mode, script)

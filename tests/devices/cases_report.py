@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from murmura.node.commands.report import random_run
+from murmura.node.commands.report.figures import table
+from murmura.node.commands.report.measure import measure
 from murmura.node.errors import NodeError
-from murmura.node.host.config import NodeConfig
-from murmura.node.report import random_run
-from murmura.node.report.figures import table
-from murmura.node.report.measure import measure
+from murmura.node.machine.host.config import NodeConfig
 from testkit.node.report.sizes import TINY
 from tests.devices.card import SETTING
 

@@ -5,8 +5,8 @@ import gc
 import pytest
 import torch
 
+from murmura.node.commands.results.exported import open_export
 from murmura.node.errors import ConfigError
-from murmura.node.results.exported import open_export
 from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface import weights

@@ -8,7 +8,7 @@ import pytest
 import torch
 import transformers
 
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.run import AdamWSpec
 from murmura.swarm.hosting import flat
 from murmura.swarm.hosting.adamw import FlatAdamW

@@ -6,7 +6,7 @@ If a file `fault` appears in the home directory, the card fails from the next st
 import sys
 from pathlib import Path
 
-from murmura.node.cli.entry import run
+from murmura.node.commands.cli.entry import run
 from murmura.swarm.hosting.module import HostedModule
 from tests.devices.simulated import state
 

@@ -1,6 +1,6 @@
 """Learners of a tiny byte model."""
 
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.hosting.speedups import Speedups
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task

@@ -10,7 +10,7 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from murmura.node.doctor.gpu import verify_gpus
+from murmura.node.commands.doctor.gpu import verify_gpus
 from testkit.node.doctor.drivers import CUDA, driver
 from testkit.node.processes import REPOSITORY, daemons
 from testkit.patience import PATIENCE_S
@@ -40,7 +40,7 @@ def test_doctor_checks_the_gpu_in_a_child_process(tmp_path, monkeypatch, factor)
     monkeypatch.chdir(REPOSITORY)
     code = (
         f"from tests.devices.card import state; state.product_factor = {factor}\n"
-        "from murmura.node.doctor.gpu_check import main; main()\n"
+        "from murmura.node.commands.doctor.gpu_check import main; main()\n"
         # The simulated device's autograd thread may abort the interpreter's cleanup.
         "import os, sys; sys.stdout.flush(); os._exit(0)"
     )

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from murmura.moe.losses import Losses
-from murmura.node.run.checkpoints import Checkpoints
+from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.swarm.state.abandoned import abandoned_checkpoints, scan_abandoned
 from testkit.moe.keepers import CONFIG, UIDS
 from testkit.node.run.checkpointing import COMPUTE, RUN, part, unwritable

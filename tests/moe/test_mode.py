@@ -11,7 +11,7 @@ import torch
 
 from murmura.moe.huggingface.rows import RowCodec, Rows
 from murmura.moe.mode import MoeMode
-from murmura.node.host.identity import verify_signature
+from murmura.node.machine.host.identity import verify_signature
 from murmura.swarm.calls import Guard
 from murmura.swarm.calls.rates import UNLIMITED
 from murmura.swarm.mode import RunContext

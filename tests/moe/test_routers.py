@@ -106,5 +106,5 @@ def test_a_run_starts_from_a_checkpoint_of_its_router_and_explains_a_mismatch(
     write("top-k", 4)
     play(tmp_path, mismatch)
     # A node that has to fetch the checkpoint cannot check it in advance.
-    monkeypatch.setattr("murmura.node.training.building.start_lines", lambda *args: [])
+    monkeypatch.setattr("murmura.node.daemon.training.building.start_lines", lambda *args: [])
     play(tmp_path, late_mismatch)

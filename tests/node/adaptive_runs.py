@@ -5,8 +5,8 @@ from collections import defaultdict
 import pytest
 import trio
 
-from murmura.node.cli.commands.new import run_file_for
-from murmura.node.run.file import read_run_file
+from murmura.node.commands.cli.commands.new import run_file_for
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.collective import planner
 from murmura.protocols.collective.adaptive.local_work import LocalWork
 from murmura.swarm.collective.peer import CollectivePeer

@@ -4,12 +4,12 @@ import shutil
 
 import trio
 
-from murmura.node.amendments.drafting import Drafter, NewLength, Request
-from murmura.node.amendments.store import Store
-from murmura.node.assembly.startup import _amended
+from murmura.node.daemon.assembly.startup import _amended
 from murmura.node.errors import NodeError
-from murmura.node.host.identity import verify_signature
-from murmura.node.run.file import read_run_file
+from murmura.node.machine.host.identity import verify_signature
+from murmura.node.stored.amendments.drafting import Drafter, NewLength, Request
+from murmura.node.stored.amendments.store import Store
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.amendments.chain import Signed
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.state.start import PARAMETERS_SUFFIX

@@ -1,6 +1,6 @@
 """Runs in which each member has its own text."""
 
-from murmura.node.cli.commands.new import run_file_for
+from murmura.node.commands.cli.commands.new import run_file_for
 from testkit.node.collective_runs import train
 from testkit.node.nodes import invite_of
 from testkit.swarm.data.corpus.runs import edited

@@ -9,9 +9,9 @@ import pytest
 import trio
 from safetensors.torch import load_file
 
-from murmura.node.control.handlers.commands import command_table
-from murmura.node.run.file import read_run_file
-from murmura.node.training.building import build_services
+from murmura.node.daemon.handlers.commands import command_table
+from murmura.node.daemon.training.building import build_services
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.pipeline.copies import rounds
 from murmura.swarm.pipeline.mode import PipelineMode
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference

@@ -10,9 +10,9 @@ import trio
 from safetensors.torch import load_file
 
 import murmura
-from murmura.node.cli.render import start_table, status_lines
-from murmura.node.monitoring.status import build_status
-from murmura.node.monitoring.terminal import end_lines, progress_line
+from murmura.node.commands.cli.render import start_table, status_lines
+from murmura.node.daemon.monitoring.status import build_status
+from murmura.node.daemon.monitoring.terminal import end_lines, progress_line
 from murmura.protocols.collective.plan import Standby, to_bytes
 from murmura.swarm.collective.peer import CollectivePeer
 from murmura.swarm.collective.replica import history

@@ -7,10 +7,10 @@ import shutil
 import pytest
 import torch
 
-from murmura.node.cli.commands.new import run_file_for
-from murmura.node.cli.entry import run as cli
-from murmura.node.monitoring.status import one_line
-from murmura.node.run.last_run import keep_last_run
+from murmura.node.commands.cli.commands.new import run_file_for
+from murmura.node.commands.cli.entry import run as cli
+from murmura.node.daemon.monitoring.status import one_line
+from murmura.node.stored.run.last_run import keep_last_run
 from murmura.swarm.answers import general, sampled
 from testkit.node.collective_runs import finished, play, train, until
 from testkit.node.nodes import invite_of

@@ -4,7 +4,7 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from murmura.node.participation.crediting import Crediting
+from murmura.node.daemon.participation.crediting import Crediting
 from testkit.node.collective_runs import finished, play, train, until
 from testkit.node.pretrained_runs import write_run
 from testkit.node.short_runs import export

@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from murmura.node.cli.entry import run as cli
-from murmura.node.cli.render import status_lines
+from murmura.node.commands.cli.entry import run as cli
+from murmura.node.commands.cli.render import status_lines
+from murmura.node.daemon.monitoring.status import build_status
+from murmura.node.daemon.monitoring.terminal import end_lines
 from murmura.node.errors import NodeError
-from murmura.node.monitoring.status import build_status
-from murmura.node.monitoring.terminal import end_lines
 from testkit.node.collective_runs import finished, play, until
 from testkit.node.losses import collapse_at_high_rates
 from testkit.node.runs import sha256_of_text

@@ -9,8 +9,8 @@ import torch
 import trio
 from safetensors.torch import load_file
 
-from murmura.node.run.file import read_run_file
-from murmura.node.training.service import TrainingService
+from murmura.node.daemon.training.service import TrainingService
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.replica import OUTER
 from murmura.swarm.state.checkpoint import FOLDER, scan

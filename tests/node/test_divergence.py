@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from murmura.moe.server import ExpertServer
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.divergence import HALTED
 from murmura.swarm.calls import Refusal
 from murmura.swarm.pipeline.stage.host import StageHost

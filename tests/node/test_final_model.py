@@ -11,8 +11,8 @@ import weakref
 import pytest
 
 from murmura.moe.result_store import FINAL_PART, ResultStore
-from murmura.node.monitoring.status import unhealthy_reasons
-from murmura.node.run import checkpoint_files
+from murmura.node.daemon.monitoring.status import unhealthy_reasons
+from murmura.node.stored.checkpoints import files as checkpoint_files
 from murmura.protocols.ids import RunID
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.learner.learner import Learner

@@ -3,8 +3,8 @@
 import pytest
 from safetensors.torch import load_file
 
-from murmura.node.create.choices import Choices
-from murmura.node.create.run_file import create_run_file
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.run_file import create_run_file
 from testkit.node.collective_runs import play
 from testkit.node.short_runs import export
 from testkit.swarm.data.corpus.runs import write_rows

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from murmura.node.amendments.spreading.holding import Holding
+from murmura.node.daemon.amendments.holding import Holding
 from murmura.protocols.amendments.hold import Hold, permit_statement
 from murmura.protocols.schema import encode
 from murmura.swarm.calls import Refusal

@@ -8,10 +8,10 @@ import pytest
 import torch
 import trio
 
-from murmura.node.create.choices import Choices
-from murmura.node.create.run_file import create_run_file
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.run_file import create_run_file
 from murmura.node.errors import ConfigError
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.hub import with_all_weights
 from murmura.swarm.huggingface.text_model import open_folder

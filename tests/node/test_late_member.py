@@ -8,8 +8,8 @@ import trio
 import trio.lowlevel
 from safetensors.torch import load_file
 
-from murmura.node.cli.commands.new import run_file_for
-from murmura.node.files.run_end import RunEnd
+from murmura.node.commands.cli.commands.new import run_file_for
+from murmura.node.daemon.files.run_end import RunEnd
 from testkit.node.collective_runs import finished, play, until
 from testkit.node.short_runs import TABLES, export, write_run
 from tests.node import own_data_runs

@@ -11,11 +11,11 @@ import torch
 import trio
 from safetensors.torch import load_file
 
-from murmura.node.cli.commands.new import run_file_for
-from murmura.node.cli.render import status_lines
-from murmura.node.host.http_address import HttpAddress
-from murmura.node.monitoring.http_server import open_server
-from murmura.node.monitoring.status import build_status
+from murmura.node.commands.cli.commands.new import run_file_for
+from murmura.node.commands.cli.render import status_lines
+from murmura.node.daemon.monitoring.http_server import open_server
+from murmura.node.daemon.monitoring.status import build_status
+from murmura.node.machine.host.http_address import HttpAddress
 from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
 from murmura.swarm.data.chat import derive

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 import trio
 
-from murmura.node.amendments.drafting import Drafter, Request
-from murmura.node.amendments.spreading.service import Amendments
-from murmura.node.amendments.store import Store
-from murmura.node.control.handlers.commands import command_table
+from murmura.node.daemon.amendments.service import Amendments
+from murmura.node.daemon.handlers.commands import command_table
 from murmura.node.errors import NodeError
-from murmura.node.host.identity import Identity, verify_signature
-from murmura.node.run.file import read_run_file
+from murmura.node.machine.host.identity import Identity, verify_signature
+from murmura.node.stored.amendments.drafting import Drafter, Request
+from murmura.node.stored.amendments.store import Store
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.amendments.chain import Signed
 from murmura.protocols.amendments.hold import permit_statement
 from murmura.swarm.files.sparse_model import SparseModel

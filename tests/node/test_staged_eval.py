@@ -7,10 +7,10 @@ from contextlib import nullcontext
 import pytest
 import trio
 
-from murmura.node.control.handlers.generating import generation_commands
-from murmura.node.control.server import ControlServer, listen
-from murmura.node.evaluation.evaluating import Display, Request, evaluate, evaluate_stages
-from murmura.node.run.last_run import keep_last_run
+from murmura.node.commands.evaluation.evaluating import Display, Request, evaluate, evaluate_stages
+from murmura.node.daemon.handlers.generating import generation_commands
+from murmura.node.machine.control.server import ControlServer, listen
+from murmura.node.stored.run.last_run import keep_last_run
 from murmura.protocols.staged_inference.sessions import RefusedError
 from murmura.swarm.staged_inference.decoder import Decoder
 from testkit.node.collective_runs import train, until

@@ -5,15 +5,15 @@ from dataclasses import replace
 import pytest
 import trio
 
-from murmura.node.completion.job import Job
-from murmura.node.completion.service import Completion
-from murmura.node.control.handlers.members import member_rows
+from murmura.node.daemon.completion.job import Job
+from murmura.node.daemon.completion.service import Completion
+from murmura.node.daemon.handlers.members import member_rows
+from murmura.node.daemon.monitoring import terminal
+from murmura.node.daemon.monitoring.status import unhealthy_reasons
+from murmura.node.daemon.training.service import FINAL_EVALUATION
 from murmura.node.errors import NodeError
-from murmura.node.host.config import NodeConfig
-from murmura.node.monitoring import terminal
-from murmura.node.monitoring.status import unhealthy_reasons
-from murmura.node.run.file import read_run_file
-from murmura.node.training.service import FINAL_EVALUATION
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.divergence import HALTED
 from murmura.swarm.mode import Progress
 from testkit.node.collective_runs import finished, play, until

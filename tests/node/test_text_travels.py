@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.data.legacy.documents import read_documents
 from testkit.node.collective_runs import play, train, until
 from testkit.node.nodes import World, invite_of

@@ -5,8 +5,8 @@ import itertools
 
 import trio
 
-from murmura.node.participation.crediting import Crediting
-from murmura.node.training.starter import watch_beginning
+from murmura.node.daemon.participation.crediting import Crediting
+from murmura.node.daemon.training.starter import watch_beginning
 from murmura.swarm.state.abandoned import scan_abandoned
 from testkit.node.collective_runs import train
 from testkit.node.nodes import invite_of

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from torch import nn
 
-from murmura.node.cli.entry import run
+from murmura.node.commands.cli.entry import run
 from murmura.swarm.hosting import progress
 
 _advance = progress.advance

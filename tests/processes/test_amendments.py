@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 import torch
 
-from murmura.node.amendments.keys import default_key
-from murmura.node.cli.commands.new import run_file_for
-from murmura.node.control.local import LocalNode
+from murmura.node.commands.cli.commands.new import run_file_for
+from murmura.node.machine.control.local import LocalNode
+from murmura.node.stored.amendments.keys import default_key
 from testkit.node.owners import security_table
 from testkit.node.processes import Daemon, daemons
 from tests.processes.amending import FLAGS, amend, finished, until, weights

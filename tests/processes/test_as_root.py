@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.control.local import LOOPBACK, MURMURA
-from murmura.node.host.identity import Identity
+from murmura.node.machine.control.local import LOOPBACK, MURMURA
+from murmura.node.machine.host.identity import Identity
 from testkit.node.short_runs import write_run
 from testkit.patience import PATIENCE_S
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from murmura.node.control.local import MURMURA
+from murmura.node.machine.control.local import MURMURA
 from murmura.protocols.relay_access import token_from_text
 from testkit.node.processes import Daemon, daemons, environment
 from testkit.patience import PATIENCE_S

@@ -7,9 +7,9 @@ import pytest
 import torch
 from click.testing import CliRunner
 
-from murmura.node.cli.entry import murmura as cli
-from murmura.node.host.config import load
-from murmura.node.serving.source import open_source
+from murmura.node.commands.cli.entry import murmura as cli
+from murmura.node.commands.results.source import open_source
+from murmura.node.machine.host.config import load
 from testkit.node.processes import Daemon, daemons, murmura
 from testkit.node.serving.server import served
 from testkit.patience import PATIENCE_S

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from murmura.node.host.identity import Identity
+from murmura.node.machine.host.identity import Identity
 from testkit.processes.links import Links, open_links
 from testkit.processes.swarm import ProcessSwarm, pipeline, process_swarm
 

@@ -5,8 +5,8 @@ from contextlib import ExitStack, closing
 import pytest
 import torch
 
+from murmura.node.commands.results.stages import open_stages
 from murmura.node.errors import ControlError
-from murmura.node.results.stages import open_stages
 from testkit.patience import PATIENCE_S
 from testkit.processes.pipeline_nodes import RUN, USUAL, join, start, step_in, write_run
 

@@ -6,8 +6,8 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from murmura.node.control.local import LocalNode, stop_all
 from murmura.node.errors import NodeError
+from murmura.node.machine.control.local import LocalNode, stop_all
 from testkit.contract.runs import command
 from testkit.fakes.local_hub import MODEL
 from testkit.node.hub_models import cache, write_sharded

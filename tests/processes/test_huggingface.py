@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from murmura.node.control.local import stop_all
+from murmura.node.machine.control.local import stop_all
 from testkit.node.processes import daemons, murmura
 from testkit.patience import PATIENCE_S
 from testkit.processes.forked import ForkedDaemon

@@ -8,7 +8,7 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from murmura.node.control.local import MURMURA, LocalNode
+from murmura.node.machine.control.local import MURMURA, LocalNode
 from testkit.patience import PATIENCE_S
 from testkit.swarm.data.corpus.runs import faq, write_rows
 from testkit.swarm.huggingface.folders import make_folder

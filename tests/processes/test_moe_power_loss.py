@@ -12,7 +12,7 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from murmura.node.host.identity import Identity
+from murmura.node.machine.host.identity import Identity
 from murmura.swarm.data.legacy.text import read_text
 from testkit.node.processes import Daemon
 from testkit.processes.links import Links, open_links

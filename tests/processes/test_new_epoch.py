@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from murmura.node.host.identity import Identity
+from murmura.node.machine.host.identity import Identity
 from murmura.protocols.pipeline.term import history_of
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.pipeline.recovery.journal import read_journal

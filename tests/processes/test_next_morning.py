@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.control.local import stop_all
-from murmura.node.demo.scenarios.gossip.plan import run_text
+from murmura.node.commands.demo.scenarios.gossip.plan import run_text
+from murmura.node.machine.control.local import stop_all
 from testkit.node.processes import Daemon, daemons
 from testkit.processes.forked import ForkedDaemon
 

@@ -3,8 +3,8 @@
 import pytest
 import torch
 
-from murmura.node.amendments.keys import default_key
-from murmura.node.cli.commands.new import run_file_for
+from murmura.node.commands.cli.commands.new import run_file_for
+from murmura.node.stored.amendments.keys import default_key
 from testkit.node.owners import security_table
 from testkit.node.processes import Daemon, daemons
 from testkit.swarm.data.corpus.runs import edited, write_rows

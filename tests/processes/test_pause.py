@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from murmura.node.control.local import MURMURA
-from murmura.node.host.limits import usage_of
+from murmura.node.machine.control.local import MURMURA
+from murmura.node.machine.host.limits import usage_of
 from testkit.node.processes import Daemon, daemons, environment
 from testkit.patience import PATIENCE_S
 from testkit.processes.swarm import write_run_file

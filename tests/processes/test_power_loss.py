@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from murmura.node.host.identity import Identity
+from murmura.node.machine.host.identity import Identity
 from murmura.protocols.ids import RunID
 from murmura.swarm.pipeline.recovery.vote_file import Kept, read_vote
 from testkit.processes.forked import ForkedDaemon

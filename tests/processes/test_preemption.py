@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.demo.scenarios.pipeline.accounts import audit
-from murmura.node.demo.scenarios.pipeline.comparison import compare
-from murmura.node.demo.scenarios.pipeline.figures import PARAMETER_DIFFERENCE_MAX
-from murmura.node.host.identity import Identity
+from murmura.node.commands.demo.scenarios.pipeline.accounts import audit
+from murmura.node.commands.demo.scenarios.pipeline.comparison import compare
+from murmura.node.commands.demo.scenarios.pipeline.figures import PARAMETER_DIFFERENCE_MAX
+from murmura.node.machine.host.identity import Identity
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.view import Record
 from testkit.node.processes import Daemon

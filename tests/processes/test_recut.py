@@ -5,9 +5,9 @@ from contextlib import suppress
 
 import pytest
 
-from murmura.node.control.local import stop_all
 from murmura.node.errors import NodeError
-from murmura.node.run.file import read_run_file
+from murmura.node.machine.control.local import stop_all
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_record
 from murmura.swarm.pipeline.reference import train_reference
 from murmura.swarm.pipeline.trainer.data import load_dataset

@@ -7,7 +7,7 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from murmura.node.control.local import MURMURA, LocalNode
+from murmura.node.machine.control.local import MURMURA, LocalNode
 from testkit.patience import PATIENCE_S
 from tests.processes.releases import VARIANTS, run_file_of
 from tests.processes.releases import released as released

@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from murmura.node.cli.commands.new import run_file_for
+from murmura.node.commands.cli.commands.new import run_file_for
 from testkit.node.processes import daemons
 from testkit.swarm.data.corpus.runs import edited
 from tests.devices.runs import start, until

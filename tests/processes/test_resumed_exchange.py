@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import torch
 
-from murmura.node.cli import main
+from murmura.node.commands.cli import main
 from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.averaging.exchange import Exchange
 from testkit.node.processes import daemons

@@ -6,8 +6,8 @@ import sys
 import openai
 import pytest
 
-from murmura.node.cli.commands.new import run_file_for
-from murmura.node.control.local import stop_all
+from murmura.node.commands.cli.commands.new import run_file_for
+from murmura.node.machine.control.local import stop_all
 from murmura.protocols.shown import shown_lines
 from testkit.node.processes import daemons
 from testkit.patience import PATIENCE_S

@@ -10,7 +10,7 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from murmura.node.control.local import MURMURA
+from murmura.node.machine.control.local import MURMURA
 from testkit.node.processes import REPOSITORY, Daemon, daemons, environment
 from testkit.patience import PATIENCE_S
 from testkit.swarm.data.samples import docx

@@ -11,8 +11,8 @@ import torch
 from safetensors.torch import load_file
 from torch import Tensor
 
-from murmura.node.control.local import stop_all
-from murmura.node.demo.scenarios.pipeline.accounts import audit
+from murmura.node.commands.demo.scenarios.pipeline.accounts import audit
+from murmura.node.machine.control.local import stop_all
 from murmura.protocols.run import StartSpec
 from murmura.protocols.schema import decode
 from testkit.processes.forked import ForkedDaemon

@@ -12,7 +12,7 @@ import pytest
 from murmura.node import exit_codes
 from murmura.node.errors import ConfigError
 from murmura.node.modes import MODES
-from murmura.node.run.file import run_from_plain
+from murmura.node.stored.run_file.reading import run_from_plain
 from testkit.node.processes import PATIENCE_S, Daemon, daemons
 from tests.processes import toy_mode
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from murmura.node.control.local import LocalNode
+from murmura.node.machine.control.local import LocalNode
 from testkit.node.processes import environment, write_run_file
 from testkit.processes.board import Board
 

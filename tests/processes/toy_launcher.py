@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from murmura.node.cli.entry import run
+from murmura.node.commands.cli.entry import run
 from murmura.node.modes import register
 from tests.processes.toy_mode import INFO, ToySpec
 

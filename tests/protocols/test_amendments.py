@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from murmura.node.host.identity import verify_signature as verify
+from murmura.node.machine.host.identity import verify_signature as verify
 from murmura.protocols.amendments.amendment import CONTINUE, Access, Phase, Recut
 from murmura.protocols.amendments.chain import _CONTEXT, Chain, Links, Signed
 from murmura.protocols.amendments.follower import Follower, Message

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from murmura.node.host.identity import verify_signature
+from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import RunID

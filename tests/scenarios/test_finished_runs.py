@@ -9,8 +9,8 @@ import pytest
 import trio
 from safetensors.torch import load_file
 
+from murmura.node.daemon.training.ending import Ending
 from murmura.node.stored.runs import stored_runs
-from murmura.node.training.ending import Ending
 from murmura.swarm.calls import Refusal
 from murmura.swarm.export.identity import model_hash
 from murmura.swarm.pipeline.copies.transfer import Uploads
@@ -301,7 +301,7 @@ def test_a_member_that_is_stopped_just_after_adopting_a_final_model_exports_it(m
         def has_adopted(node):
             return node.mode.progress().finished and node.mode.final_name() != before[node]
 
-        with mock.patch("murmura.node.training.ending._LOOK_S", 1000):
+        with mock.patch("murmura.node.daemon.training.ending._LOOK_S", 1000):
             await trio.sleep(2)
             world.internet.partition()
             await world.until(lambda: any(map(has_adopted, before)))

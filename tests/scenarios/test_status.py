@@ -7,9 +7,9 @@ import time
 import pytest
 import trio
 
-from murmura.node.host.clock import unix_s
-from murmura.node.monitoring.presence import WITHHELD, Presence
-from murmura.node.status_view.view import view_of
+from murmura.node.daemon.monitoring.presence import WITHHELD, Presence
+from murmura.node.machine.host.clock import unix_s
+from murmura.node.stored.status_view.view import view_of
 from murmura.protocols.validation import ValidationHistory
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play

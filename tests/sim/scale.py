@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from murmura.node.host.limits import processor
+from murmura.node.machine.host.limits import processor
 from tests.sim.engine.runner import tell
 from tests.sim.engine.scale import (
     HOUR_S,

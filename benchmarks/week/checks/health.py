@@ -10,8 +10,8 @@ import trio
 
 from benchmarks.week.checks.holdings import SPLIT_MODES, live_versions, revision_of
 from benchmarks.week.group import MEMBERS_MIN, Group
-from murmura.node.monitoring.status import unhealthy_reasons
-from murmura.node.participation.participation import Participation
+from murmura.node.daemon.monitoring.status import unhealthy_reasons
+from murmura.node.daemon.participation.participation import Participation
 from murmura.protocols.collective.adaptive.planning import AdaptivePlanning
 from murmura.protocols.health import GRACE_S, LOADING_S
 from testkit.world.inputs import SHARDS

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Final
 
 from murmura.moe.result_store import ResultStore
-from murmura.node.host.paths import Paths
+from murmura.node.machine.host.paths import Paths
 from murmura.node.modes import info_of
-from murmura.node.run.disk import stored_spec
-from murmura.node.run.last_run import last_run_of
+from murmura.node.stored.run.disk import stored_spec
+from murmura.node.stored.run.last_run import last_run_of
 from murmura.node.stored.runs import amendments_of
 from murmura.protocols.collective.recipe import ROUNDS_MIN
 from murmura.protocols.collective.settings import CollectiveSpec

@@ -23,7 +23,7 @@ from benchmarks.week.checks.holdings import (
 )
 from benchmarks.week.checks.lineages import Lineages
 from benchmarks.week.group import Group
-from murmura.node.host.config import NodeConfig
+from murmura.node.machine.host.config import NodeConfig
 from murmura.protocols.run import RunSpec
 from testkit.world.node import Node
 

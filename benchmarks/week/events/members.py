@@ -10,7 +10,7 @@ import trio
 from benchmarks.week.checks.holdings import folder_of, run_of, whole_step
 from benchmarks.week.events.scene import InapplicableError, Scene
 from benchmarks.week.group import MEMBERS_MIN
-from murmura.node.host.clock import unix_s
+from murmura.node.machine.host.clock import unix_s
 
 
 async def stop(scene: Scene) -> None:

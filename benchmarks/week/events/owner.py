@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from benchmarks.week.checks.holdings import routed_experts, run_of, whole_step
 from benchmarks.week.events.scene import InapplicableError, Scene
-from murmura.node.host.identity import Identity
+from murmura.node.machine.host.identity import Identity
 from testkit.world.inputs import write_text
 from testkit.world.kinds import NEXT_KIND, Run
 

@@ -1,5 +1,5 @@
 // The page of one node. It asks for the status every two seconds and for the curves every ten, while somebody looks.
-// It lays out `status.view`, in which node/status_view has interpreted the status.
+// It lays out `status.view`, in which node/stored/status_view has interpreted the status.
 // Every name is put onto the page as text, never as markup: it may come from a peer.
 "use strict";
 

@@ -1,6 +1,6 @@
 """Runs of `murmura new --mode moe` on a tiny published checkpoint."""
 
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from testkit.contract.runs import command
 from testkit.swarm.data.corpus.runs import write_rows
 from testkit.swarm.export.gguf.exports import write_mixture

@@ -1,6 +1,6 @@
 """Made-up findings, for drafts of any size without files."""
 
-from murmura.node.create.findings import Dataset, Findings
+from murmura.node.commands.create.findings import Dataset, Findings
 
 
 def findings(model=None, *, tokens=10**6, context=128, cores=2, has_weights=True, pattern="/text"):

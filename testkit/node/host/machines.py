@@ -1,6 +1,6 @@
 """The files by which a machine shows its GPUs."""
 
-from murmura.node.host import gpus
+from murmura.node.machine.host import gpus
 
 
 def machine_with(root, monkeypatch, *files, listed=""):

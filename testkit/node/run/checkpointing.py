@@ -11,8 +11,8 @@ from typing import Any, TypeAlias
 import torch
 import trio
 
-from murmura.node.host.config import load
-from murmura.node.run.checkpoints import Checkpoints
+from murmura.node.machine.host.config import load
+from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.protocols.ids import RunID
 from murmura.swarm.state.part import Part
 from testkit.patience import PATIENCE_S

@@ -10,9 +10,9 @@ import torch
 from torch import Tensor, nn
 
 import murmura
-from murmura.node.script.attach import Attachment, attach
-from murmura.node.script.join import Swarm
-from murmura.node.script.optimizer import Strategy, attached_run
+from murmura.node.commands.script.attach import Attachment, attach
+from murmura.node.commands.script.join import Swarm
+from murmura.node.commands.script.optimizer import Strategy, attached_run
 from murmura.protocols.run import RunSpec
 from murmura.swarm.script.identity import attached_spec, trained_and_frozen
 from testkit.node.script.scripts import play

@@ -9,8 +9,8 @@ from typing import Any, TypeVar
 
 import trio
 
-from murmura.node.participation.participation import Participation
-from murmura.node.script.join import Swarm
+from murmura.node.commands.script.join import Swarm
+from murmura.node.daemon.participation.participation import Participation
 from murmura.protocols.run import RunSpec
 from testkit.node.nodes import World, invite_of, open_world
 from testkit.patience import PATIENCE_S
@@ -40,7 +40,7 @@ class WorldSwarm(Swarm):
         self._thread: Any = _Thread()
 
     async def serve(self) -> None:
-        """Be the end of `node.assembly.daemon.serve`: take part until the script leaves."""
+        """Be the end of `node.daemon.assembly.daemon.serve`: take part until the script leaves."""
         node = self._node
         assert node is not None
         async with trio.open_nursery() as nursery:

@@ -6,12 +6,12 @@ from contextlib import contextmanager
 import openai
 import trio
 
-from murmura.node.host.config import load
-from murmura.node.host.http_address import parse_address
+from murmura.node.commands.results.source import open_source
+from murmura.node.http.completions.scheduler import Scheduler
 from murmura.node.http.openai_api import serve_api
 from murmura.node.http.server import listen
-from murmura.node.serving.scheduler import Scheduler
-from murmura.node.serving.source import open_source
+from murmura.node.machine.host.config import load
+from murmura.node.machine.host.http_address import parse_address
 from testkit.patience import PATIENCE_S
 
 

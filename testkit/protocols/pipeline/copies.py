@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from murmura.node.host.identity import Identity
+from murmura.node.machine.host.identity import Identity
 from murmura.protocols.pipeline.copies.messages import Copy, Round
 from murmura.protocols.pipeline.view import Ballot, Member, Record
 

@@ -17,7 +17,7 @@ import torch
 import trio
 from torch import Tensor
 
-from murmura.node.host.identity import verify_signature
+from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.messages import Message, decode_message_untrusted
 from murmura.protocols.pipeline.settings import pipeline_of

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from murmura.node.cli.entry import run
+from murmura.node.commands.cli.entry import run
 from testkit.node.losses import EXPLODED, inject_loss
 
 inject_loss(pytest.MonkeyPatch(), EXPLODED)

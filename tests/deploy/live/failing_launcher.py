@@ -5,7 +5,7 @@ from pathlib import Path
 
 from torch import nn
 
-from murmura.node.cli.entry import run
+from murmura.node.commands.cli.entry import run
 
 
 def _fail(module, inputs):

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from murmura.node.control.local import LocalNode
+from murmura.node.machine.control.local import LocalNode
 from testkit.node.processes import REPOSITORY, environment
 from testkit.processes.board import Board
 from testkit.processes.forked import ForkedDaemon

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.control.local import MURMURA
+from murmura.node.machine.control.local import MURMURA
 from testkit.journeys.pages import blocks
 from testkit.node.processes import environment
 from testkit.swarm.data.corpus.runs import edited

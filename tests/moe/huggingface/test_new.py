@@ -7,8 +7,8 @@ import pytest
 from safetensors.torch import load_file, save_file
 
 from murmura.moe.info import check_data
-from murmura.node.create.choices import Choices
-from murmura.node.create.conflicts import ConflictError, refuse_conflicts
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.conflicts import ConflictError, refuse_conflicts
 from murmura.node.errors import ConfigError
 from murmura.protocols.schema import SchemaError
 from testkit.moe.huggingface.runs import new_run, published_run

@@ -8,10 +8,10 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from murmura.node.host.config import NodeConfig
-from murmura.node.host.identity import Identity
-from murmura.node.host.paths import Paths
-from murmura.node.host.systemd import Supervisor
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.host.paths import Paths
+from murmura.node.machine.host.systemd import Supervisor
 from murmura.node.machine.network import Network
 from testkit.fakes.directory import MemoryDht
 from testkit.fakes.host import MemoryNetwork

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.control.local import LOOPBACK
+from murmura.node.machine.control.local import LOOPBACK
 from testkit.node.processes import Daemon, daemons, environment, murmura, write_run_file
 from testkit.patience import PATIENCE_S
 
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.process
 
 NOHUP = (
     *(sys.executable, "-P", "-c"),
-    "import signal; signal.signal(signal.SIGHUP, signal.SIG_IGN); from murmura.node.cli import main; main()",
+    "import signal; signal.signal(signal.SIGHUP, signal.SIG_IGN); from murmura.node.commands.cli import main; main()",
 )
 
 

@@ -12,15 +12,15 @@ from typing import Any
 import pytest
 import trio
 
-from murmura.node.assembly.daemon import serve
-from murmura.node.control.client import ControlClient
-from murmura.node.control.server import listen
+from murmura.node.daemon.assembly.daemon import serve
+from murmura.node.daemon.participation.participation import Participation
 from murmura.node.errors import BusyError, ControlError, NodeError
-from murmura.node.host.config import NodeConfig
-from murmura.node.host.identity import Identity
-from murmura.node.host.paths import Paths
+from murmura.node.machine.control.client import ControlClient
+from murmura.node.machine.control.server import listen
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.host.paths import Paths
 from murmura.node.machine.network import Network
-from murmura.node.participation.participation import Participation
 from murmura.node.services import Service
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.swarm.mode import Progress

@@ -93,7 +93,7 @@ def test_a_second_signal_leaves_without_draining(tmp_path: Path, started: list[D
 IN_A_GROUP_OF_ITS_OWN = (
     *(sys.executable, "-P", "-c"),
     "import os, signal; os.setpgid(0, 0); signal.signal(signal.SIGHUP, signal.SIG_DFL); "
-    "from murmura.node.cli import main; main()",
+    "from murmura.node.commands.cli import main; main()",
 )
 """`murmura`, started as a shell or `timeout` starts a program."""
 

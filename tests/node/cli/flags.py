@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import click
 
-from murmura.node.cli.entry import ALIASES, murmura
+from murmura.node.commands.cli.entry import ALIASES, murmura
 
 FLAG = re.compile(r"(?<![\w-])--[a-z][a-z0-9-]*")
 

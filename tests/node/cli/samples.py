@@ -6,7 +6,7 @@ import copy
 from dataclasses import asdict
 from typing import Any
 
-from murmura.node.status_view.view import StatusView, view_of
+from murmura.node.stored.status_view.view import StatusView, view_of
 from murmura.swarm.mode import Progress
 
 PEER = "12D3KooWBXu3uGPMkjjxViK6autSnFH5QaKJgTwW8CaSxYSD6yYL"

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from murmura.node.cli.commands.checkpoints import command
+from murmura.node.commands.cli.commands.checkpoints import command
 from murmura.node.errors import NodeError
-from murmura.node.run.disk import KEPT
+from murmura.node.stored.run.disk import KEPT
 from murmura.protocols.run import RunSpec
 from testkit.swarm.tiny import tiny_run
 

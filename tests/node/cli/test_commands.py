@@ -14,10 +14,10 @@ import pytest
 import trio
 
 from murmura.node import exit_codes
-from murmura.node.cli.commands import status
-from murmura.node.cli.entry import COMMANDS, run
-from murmura.node.control.server import ControlServer, Params, listen
+from murmura.node.commands.cli.commands import status
+from murmura.node.commands.cli.entry import COMMANDS, run
 from murmura.node.errors import ControlError
+from murmura.node.machine.control.server import ControlServer, Params, listen
 from testkit.node.runs import sha256_of_text, write_run
 from tests.node.cli.samples import PEER, STATUS
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from murmura.node.cli.commands.config import command
+from murmura.node.commands.cli.commands.config import command
 from murmura.protocols.run import DocumentsSpec, TextSpec, run_from_plain
 from murmura.protocols.schema import decode
 from murmura.swarm.data.legacy.text import read_run_text, read_text

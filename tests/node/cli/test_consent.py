@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from murmura.node.assembly import daemon
-from murmura.node.cli import consent
-from murmura.node.cli.commands import new, run
+from murmura.node.commands.cli import consent
+from murmura.node.commands.cli.commands import new, run
+from murmura.node.daemon.assembly import daemon
+from murmura.node.daemon.monitoring.disclosure import what_leaves
 from murmura.node.errors import ConfigError
-from murmura.node.host.config import NodeConfig
-from murmura.node.monitoring.disclosure import what_leaves
-from murmura.node.run.choice import Choice
-from murmura.node.run.file import read_run_file
-from murmura.node.run.last_run import RESTARTED, keep_last_run
-from murmura.node.run.own_files import with_own_files
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.stored.run.choice import Choice
+from murmura.node.stored.run.last_run import RESTARTED, keep_last_run
+from murmura.node.stored.run.own_files import with_own_files
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.ids import RunID
 from murmura.protocols.invite import Invite
 from testkit.fakes.signer import SeededSigner

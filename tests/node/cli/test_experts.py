@@ -2,8 +2,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from murmura.node.cli.commands.experts import table_lines
-from murmura.node.cli.heat import heat_lines
+from murmura.node.commands.cli.commands.experts import table_lines
+from murmura.node.commands.cli.heat import heat_lines
 
 
 def row(expert: str, **known: Any) -> dict[str, Any]:

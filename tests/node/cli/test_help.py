@@ -10,11 +10,11 @@ import click
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.cli.entry import ALIASES, COMMANDS, murmura, run
-from murmura.node.host.config import KEYS, flag_name
+from murmura.node.commands.cli.entry import ALIASES, COMMANDS, murmura, run
+from murmura.node.machine.host.config import KEYS, flag_name
 
 ROOT = Path(__file__).parents[3]
-TOPICS = ROOT / "node/cli/topics"
+TOPICS = ROOT / "node/commands/cli/topics"
 
 
 def test_it_prints_the_file_itself(capsys: pytest.CaptureFixture[str]) -> None:

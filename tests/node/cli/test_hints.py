@@ -12,8 +12,8 @@ import click
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.cli.entry import run
-from murmura.node.run.file import read_run_file
+from murmura.node.commands.cli.entry import run
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.kinds.opening import open_text
 from tests.node.cli.flags import COMMANDS, unknown_flags
 
@@ -23,46 +23,46 @@ PREFIX = r"`|<code>|bin/|\$[ (]|&& |-- |: |then |exec \w+ |timeout \d+ |=\S+ "
 LINE = r"murmura ((?:[a-z]|--)[^`<>|;&#)\n]*)"
 
 SHOWN_BY = {
-    "node/amendments/spreading/": ["run"],
-    "node/completion/": ["run"],
-    "node/files/": ["run"],
-    "node/joining/": ["run"],
+    "node/daemon/amendments/": ["run"],
+    "node/daemon/completion/": ["run"],
+    "node/daemon/files/": ["run"],
+    "node/daemon/joining/": ["run"],
     "node/machine/": ["run"],
-    "node/relay/": ["relay"],
-    "node/run/relay_pass.py": ["run"],
-    "node/cli/commands/service.py": ["service install"],
-    "node/monitoring/": ["run"],
-    "node/cli/changed_run.py": ["amend"],  # it composes that command
-    "node/cli/named_run.py": ["run"],
-    "node/cli/options.py": ["chat", "serve", "eval"],
-    "node/cli/commands/runs.py": ["runs rm", "runs prune"],
-    "node/export/hub.py": ["export"],
-    "node/cli/consent.py": ["run"],
-    "node/cli/data_section.py": ["new", "run", "config data"],
-    "node/cli/commands/checkpoints.py": ["checkpoints export"],
-    "node/cli/model_options.py": ["chat", "serve"],
-    "node/serving/source.py": ["chat", "serve"],
-    "node/control/client.py": ["status", "drain", "export"],
-    "node/control/server.py": ["run"],
-    "node/create/conflicts.py": ["new"],
-    "node/create/owners.py": ["new"],
-    "node/demo/": ["demo"],
-    "node/doctor/checks.py": ["doctor"],
-    "node/evaluation/": ["eval"],
-    "node/host/files.py": ["run"],
-    "node/host/hints.py": [],  # it matches other messages
-    "node/host/paths.py": ["run", "doctor", "bench", "new", "plan"],
-    "node/light/client.py": [],  # a subprocess with its own argument parser
-    "node/light/question.py": ["status", "top", "doctor"],
-    "node/p2pd/process.py": ["run"],
-    "node/forecast/bench.py": ["bench", "plan"],
-    "node/export/checkpoints.py": ["export", "checkpoints export"],
-    "node/export/options.py": ["export", "checkpoints export", "eval"],
-    "node/stored/export.py": ["export", "checkpoints export", "eval"],
-    "node/run/file.py": ["run", "config check", "doctor"],
-    "node/run/file_places.py": ["run"],
-    "node/forecast/memory.py": ["run", "config check", "doctor"],
-    "node/run/membership.py": ["run", "doctor", "bench"],
+    "node/daemon/relay/": ["relay"],
+    "node/stored/run/relay_pass.py": ["run"],
+    "node/commands/cli/commands/service.py": ["service install"],
+    "node/daemon/monitoring/": ["run"],
+    "node/commands/cli/changed_run.py": ["amend"],  # it composes that command
+    "node/commands/cli/named_run.py": ["run"],
+    "node/commands/cli/options.py": ["chat", "serve", "eval"],
+    "node/commands/cli/commands/runs.py": ["runs rm", "runs prune"],
+    "node/stored/exports/hub.py": ["export"],
+    "node/commands/cli/consent.py": ["run"],
+    "node/commands/cli/data_section.py": ["new", "run", "config data"],
+    "node/commands/cli/commands/checkpoints.py": ["checkpoints export"],
+    "node/commands/cli/model_options.py": ["chat", "serve"],
+    "node/commands/results/source.py": ["chat", "serve"],
+    "node/machine/control/client.py": ["status", "drain", "export"],
+    "node/machine/control/server.py": ["run"],
+    "node/commands/create/conflicts.py": ["new"],
+    "node/commands/create/owners.py": ["new"],
+    "node/commands/demo/": ["demo"],
+    "node/commands/doctor/checks.py": ["doctor"],
+    "node/commands/evaluation/": ["eval"],
+    "node/machine/host/files.py": ["run"],
+    "node/machine/host/hints.py": [],  # it matches other messages
+    "node/machine/host/paths.py": ["run", "doctor", "bench", "new", "plan"],
+    "node/machine/light/client.py": [],  # a subprocess with its own argument parser
+    "node/machine/light/question.py": ["status", "top", "doctor"],
+    "node/machine/p2pd/process.py": ["run"],
+    "node/stored/forecast/bench.py": ["bench", "plan"],
+    "node/stored/exports/checkpoints.py": ["export", "checkpoints export"],
+    "node/stored/exports/options.py": ["export", "checkpoints export", "eval"],
+    "node/commands/results/stored_export.py": ["export", "checkpoints export", "eval"],
+    "node/stored/run_file/reading.py": ["run", "config check", "doctor"],
+    "node/stored/run_file/file_places.py": ["run"],
+    "node/stored/forecast/memory.py": ["run", "config check", "doctor"],
+    "node/stored/run/membership.py": ["run", "doctor", "bench"],
     "swarm/data/": ["new", "run", "config data", "config check", "doctor"],
     "swarm/hosting/device.py": ["run", "bench", "plan"],
     "swarm/huggingface/loading.py": ["chat", "serve", "eval"],
@@ -115,7 +115,7 @@ def strings(node: ast.AST, *, is_doc: bool = False) -> Iterator[tuple[int, str, 
 
 
 def source_faults(path: str, source: str) -> list[str]:
-    own = Path(path).stem if path.startswith("node/cli/commands/") else ""
+    own = Path(path).stem if path.startswith("node/commands/cli/commands/") else ""
     shown_by = next((names for key, names in SHOWN_BY.items() if path.startswith(key)), [own])
     return [
         f"{path}:{line}: {fault}"
@@ -155,7 +155,7 @@ def test_flags_in_help() -> None:
     ("path", "message", "name", "flag"),
     [
         ("swarm/data/tables.py", "name one with --column", "new", "--column"),
-        ("node/export/checkpoints.py", "--also DIR names the folder", "export", "--also"),
+        ("node/stored/exports/checkpoints.py", "--also DIR names the folder", "export", "--also"),
         ("node/unlisted.py", "try `murmura new {path} --column NAME`", "new", "--column"),
     ],
 )

@@ -17,7 +17,7 @@ HEAVY = {"torch", "hivemind", "libp2p", "trio", "pydantic", "cryptography", "asy
 
 SCRIPT = """
 import sys
-from murmura.node.cli.entry import run
+from murmura.node.commands.cli.entry import run
 code = run(sys.argv[1:])
 print(code, *sys.modules, file=sys.stderr)
 """
@@ -65,7 +65,11 @@ def test_local_commands_import_nothing_heavy(
 def test_the_daemon_loads_nothing_of_http_before_it_is_asked_to() -> None:
     """13 MB that most volunteers never use."""
     done = subprocess.run(
-        [sys.executable, "-c", "import sys, murmura.node.assembly.daemon; print(*sys.modules)"],
+        [
+            sys.executable,
+            "-c",
+            "import sys, murmura.node.daemon.assembly.daemon; print(*sys.modules)",
+        ],
         capture_output=True,
         text=True,
         timeout=PATIENCE_S,

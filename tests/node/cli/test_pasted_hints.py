@@ -7,11 +7,11 @@ import sys
 import click
 import pytest
 
-from murmura.node.cli.entry import run
-from murmura.node.host.hints import complete_command, complete_hints
-from murmura.node.host.logs import TerminalFormatter
-from murmura.node.monitoring.terminal import _say, end_lines, first_lines
-from murmura.node.run.join_command import JoinCommand
+from murmura.node.commands.cli.entry import run
+from murmura.node.daemon.monitoring.terminal import _say, end_lines, first_lines
+from murmura.node.machine.host.hints import complete_command, complete_hints
+from murmura.node.machine.host.logs import TerminalFormatter
+from murmura.node.stored.run.join_command import JoinCommand
 from murmura.swarm.mode import Progress
 from tests.node.cli.flags import COMMANDS, unknown_flags
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from murmura.node.cli.commands.pause import seconds_of
+from murmura.node.commands.cli.commands.pause import seconds_of
 
 
 @pytest.mark.parametrize(

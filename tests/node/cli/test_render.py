@@ -6,7 +6,7 @@ import copy
 
 import pytest
 
-from murmura.node.cli.render import status_lines
+from murmura.node.commands.cli.render import status_lines
 from murmura.protocols.shown import duration
 from tests.node.cli.samples import PEER, SLOW_PEER, STAGES, STATUS
 

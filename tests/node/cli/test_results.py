@@ -2,7 +2,7 @@
 
 import pytest
 
-from murmura.node.cli.commands.runs import _result
+from murmura.node.commands.cli.commands.runs import _result
 
 TAUGHT = {"taught": {"right": 9, "asked": 9}}
 

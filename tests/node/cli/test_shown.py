@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from murmura.node.cli.commands.config import command
-from murmura.node.cli.entry import show_error
-from murmura.node.cli.render import status_lines
+from murmura.node.commands.cli.commands.config import command
+from murmura.node.commands.cli.entry import show_error
+from murmura.node.commands.cli.render import status_lines
 from murmura.node.errors import NodeError
-from murmura.node.host import logs
+from murmura.node.machine.host import logs
 from murmura.protocols.shown import shown, shown_all, shown_lines
 from tests.node.cli.samples import STATUS
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from rich.console import Console
 
-from murmura.node.cli.commands.top import Speed, live_table, table_lines
+from murmura.node.commands.cli.commands.top import Speed, live_table, table_lines
 
 ALICE = "/ip4/192.0.2.1/tcp/4001/p2p/12D3KooWAliceAlice"
 BOB = "/ip4/192.0.2.2/tcp/4001/p2p/12D3KooWBobBobBob"

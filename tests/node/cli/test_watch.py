@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from murmura.node.cli.render import status_lines
-from murmura.node.cli.watch import Watched, sparkline, watch
+from murmura.node.commands.cli.render import status_lines
+from murmura.node.commands.cli.watch import Watched, sparkline, watch
 from murmura.node.errors import NotRunningError
-from murmura.node.http.history import History, Point
 from murmura.node.modes import MODES
+from murmura.node.stored.history.curves import History, Point
 from tests.node.cli.samples import PEER, STATUS
 
 OTHER = f"12D3KooW{'A' * 44}"
@@ -156,7 +156,7 @@ def test_the_loop_goes_on_when_the_daemon_does_not_answer(monkeypatch: pytest.Mo
             raise KeyboardInterrupt
         return report_of("gossip")
 
-    monkeypatch.setattr("murmura.node.cli.watch.TURN_S", 0.0)
+    monkeypatch.setattr("murmura.node.commands.cli.watch.TURN_S", 0.0)
     console = Console(file=io.StringIO(), width=60, force_terminal=True)
     with pytest.raises(KeyboardInterrupt):
         watch(ask, console)

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from murmura.node.control.messages import (
+from murmura.node.machine.control.messages import (
     LENGTH,
     REQUEST_BYTES_MAX,
     ControlFailure,

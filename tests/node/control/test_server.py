@@ -17,10 +17,6 @@ import outcome
 import pytest
 import trio
 
-from murmura.node.control import server
-from murmura.node.control.client import ControlClient
-from murmura.node.control.messages import LENGTH, REQUEST_BYTES_MAX, Request, pack_request
-from murmura.node.control.server import ControlServer, Params, listen
 from murmura.node.errors import (
     BusyError,
     ControlError,
@@ -28,6 +24,10 @@ from murmura.node.errors import (
     NotRunningError,
     PermissionRefusedError,
 )
+from murmura.node.machine.control import server
+from murmura.node.machine.control.client import ControlClient
+from murmura.node.machine.control.messages import LENGTH, REQUEST_BYTES_MAX, Request, pack_request
+from murmura.node.machine.control.server import ControlServer, Params, listen
 from testkit.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio

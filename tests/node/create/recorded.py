@@ -14,15 +14,15 @@ import tomllib
 from pathlib import Path
 from unittest import mock
 
-from murmura.node.cli.entry import run as cli
-from murmura.node.host.identity import Identity
+from murmura.node.commands.cli.entry import run as cli
+from murmura.node.machine.host.identity import Identity
 from murmura.protocols.run import run_from_plain
 
 RECORDED = Path(__file__).with_name("run_ids.txt")
 _MACHINE = {
-    "murmura.node.host.container.usable_cores": 4,
-    "murmura.node.host.container._folders": (),
-    "murmura.node.forecast.memory.total_memory_bytes": 16 << 30,
+    "murmura.node.machine.host.container.usable_cores": 4,
+    "murmura.node.machine.host.container._folders": (),
+    "murmura.node.stored.forecast.memory.total_memory_bytes": 16 << 30,
     "secrets.token_hex": "c0ffee",
 }
 _TEMPLATE = (

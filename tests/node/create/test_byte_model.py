@@ -10,20 +10,20 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from murmura.node.cli.commands.new import run_file_for
-from murmura.node.create.byte_model import (
+from murmura.node.commands.cli.commands.new import run_file_for
+from murmura.node.commands.create.byte_model import (
     BATCH,
     SIZES,
     _tokens_for,
     size_for,
 )
-from murmura.node.create.choices import Choices
-from murmura.node.create.drafting import draft_run
-from murmura.node.create.kept import kept_run_file
-from murmura.node.create.length import AUTOMATIC, HOURS
-from murmura.node.create.run_file import name_of
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.drafting import draft_run
+from murmura.node.commands.create.kept import kept_run_file
+from murmura.node.commands.create.length import AUTOMATIC, HOURS
+from murmura.node.commands.create.run_file import name_of
 from murmura.node.errors import ConfigError
-from murmura.node.forecast.hardware import FLOPS_PER_CORE
+from murmura.node.stored.forecast.hardware import FLOPS_PER_CORE
 from murmura.protocols.run import ByteTransformerSpec, run_from_plain
 from testkit.node.create.findings import findings
 

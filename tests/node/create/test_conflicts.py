@@ -4,10 +4,10 @@ from dataclasses import fields, replace
 
 import pytest
 
-from murmura.node.cli.commands.new import command
-from murmura.node.cli.entry import run as cli
-from murmura.node.create.choices import Choices
-from murmura.node.create.conflicts import refuse_conflicts
+from murmura.node.commands.cli.commands.new import command
+from murmura.node.commands.cli.entry import run as cli
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.conflicts import refuse_conflicts
 from murmura.node.modes import MODES
 from murmura.protocols.run.tables import TABLES
 from murmura.protocols.run.traits import Feature, modes_with, traits_of

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from murmura.node.cli.commands.new import run_file_for
-from murmura.node.create.draft import Draft
+from murmura.node.commands.cli.commands.new import run_file_for
+from murmura.node.commands.create.draft import Draft
 from murmura.node.errors import ConfigError
 from murmura.swarm.planning.tables import Commented, Suggested
 

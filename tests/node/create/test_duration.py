@@ -2,16 +2,16 @@
 
 import pytest
 
-from murmura.node.create.choices import Choices
-from murmura.node.create.drafting import draft_run
-from murmura.node.create.findings import Dataset, Findings
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.drafting import draft_run
+from murmura.node.commands.create.findings import Dataset, Findings
 
 TEXT = Dataset(table={}, context=16, sequences=4096, tokens=65_536, validation_sequences=0)
 
 
 def length_and_seconds(monkeypatch, *, cores, **choices):
     stated = []
-    monkeypatch.setattr("murmura.node.create.drafting.duration", stated.append)
+    monkeypatch.setattr("murmura.node.commands.create.drafting.duration", stated.append)
     draft = draft_run(Choices(**choices), Findings(data=TEXT, cores=cores))
     return draft.tables["training"]["tokens"].value, stated[0]
 

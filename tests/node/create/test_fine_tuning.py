@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from murmura.node.cli.commands.new import run_file_for
-from murmura.node.create.choices import Choices
-from murmura.node.create.drafting import draft_run
-from murmura.node.create.fine_tuning import STEPS_MIN
+from murmura.node.commands.cli.commands.new import run_file_for
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.drafting import draft_run
+from murmura.node.commands.create.fine_tuning import STEPS_MIN
 from murmura.node.errors import ConfigError
 from murmura.protocols.run import HuggingFaceSpec, run_from_plain
 from testkit.node.create.findings import findings

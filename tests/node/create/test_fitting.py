@@ -7,14 +7,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from murmura.node.cli.options import MemorySizes
-from murmura.node.create.choices import Choices
-from murmura.node.create.drafting import draft_run
-from murmura.node.create.fitting import Fitter, Setup
+from murmura.node.commands.cli.options import MemorySizes
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.drafting import draft_run
+from murmura.node.commands.create.fitting import Fitter, Setup
 from murmura.node.errors import ConfigError
-from murmura.node.forecast import memory
-from murmura.node.forecast.memory import Memory, check_fits, fitting_stages
-from murmura.node.host.config import NodeConfig
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.stored.forecast import memory
+from murmura.node.stored.forecast.memory import Memory, check_fits, fitting_stages
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.models.footprint import Activations, Savings, whole

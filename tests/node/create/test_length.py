@@ -7,13 +7,13 @@ import tomllib
 
 import pytest
 
-from murmura.node.cli.commands.new import run_file_for
-from murmura.node.cli.entry import run as cli
-from murmura.node.create.choices import Choices
-from murmura.node.create.drafting import draft_run
-from murmura.node.create.length import Length
-from murmura.node.forecast import measuring
-from murmura.node.forecast.hardware import SampleRate
+from murmura.node.commands.cli.commands.new import run_file_for
+from murmura.node.commands.cli.entry import run as cli
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.drafting import draft_run
+from murmura.node.commands.create.length import Length
+from murmura.node.stored.forecast import measuring
+from murmura.node.stored.forecast.hardware import SampleRate
 from murmura.protocols.run import run_from_plain
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.measuring import Measured

@@ -4,10 +4,10 @@ import re
 
 import pytest
 
-from murmura.node.create.choices import Choices
-from murmura.node.create.drafting import draft_run
-from murmura.node.create.link import with_method
-from murmura.node.create.members import efficiency_advice, sized_for_members
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.drafting import draft_run
+from murmura.node.commands.create.link import with_method
+from murmura.node.commands.create.members import efficiency_advice, sized_for_members
 from murmura.protocols.run import HuggingFaceSpec
 from testkit.node.create.findings import findings
 

@@ -2,11 +2,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from murmura.node.create.choices import Choices
-from murmura.node.create.run_file import create_run_file
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.run_file import create_run_file
 from murmura.node.errors import ConfigError
-from murmura.node.forecast import comparison, measuring
-from murmura.node.run.file import check_node_options
+from murmura.node.stored.forecast import comparison, measuring
+from murmura.node.stored.run_file.reading import check_node_options
 from murmura.swarm.collective.methods import method_named
 from murmura.swarm.collective.timing import best_method, round_bytes
 from murmura.swarm.mode_info import NodeOptions
@@ -18,7 +18,7 @@ from testkit.virtual.runs import new_file, parsed
 
 @pytest.mark.parametrize(("mbit", "method"), [(1000, "diloco"), (0.2, "lion"), (0.001, "lion")])
 def test_only_a_slow_link_changes_the_method(tmp_path, monkeypatch, mbit, method):
-    monkeypatch.setattr("murmura.node.create.run_file.cores_available", lambda: 4)
+    monkeypatch.setattr("murmura.node.commands.create.run_file.cores_available", lambda: 4)
     text = new_file(write_text(tmp_path / "t.txt"), {}, tokens=50_000_000, upload=mbit * 1e6 / 8)
     assert parsed(text).table.method == method
     assert ("codec =" in text) == ("aggregate =" in text) == (method == "diloco")
@@ -29,7 +29,7 @@ def test_only_a_slow_link_changes_the_method(tmp_path, monkeypatch, mbit, method
     [(10_000, 1000, "so short a run"), (50_000_000, 0.001, "so slow a link")],
 )
 def test_the_warning_names_why_sharing_does_not_pay(tmp_path, monkeypatch, tokens, mbit, cause):
-    monkeypatch.setattr("murmura.node.create.run_file.cores_available", lambda: 4)
+    monkeypatch.setattr("murmura.node.commands.create.run_file.cores_available", lambda: 4)
     lines, choices = [], Choices(name="t", tokens=tokens, upload=mbit * 1e6 / 8)
     create_run_file(str(write_text(tmp_path / "t.txt")), choices, lines.append)
     assert any(cause in line for line in lines)

@@ -9,12 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from murmura.node.cli.options import Speeds
-from murmura.node.create.choices import Choices
-from murmura.node.create.drafting import draft_run
-from murmura.node.create.fitting import Fitter, Setup
-from murmura.node.create.link import with_activations
-from murmura.node.forecast.memory import Memory
+from murmura.node.commands.cli.options import Speeds
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.drafting import draft_run
+from murmura.node.commands.create.fitting import Fitter, Setup
+from murmura.node.commands.create.link import with_activations
+from murmura.node.stored.forecast.memory import Memory
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.models.cut import cost_of, cut_for, layers_for_speed

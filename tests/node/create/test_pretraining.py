@@ -9,13 +9,13 @@ from unittest import mock
 import pytest
 from click.testing import CliRunner
 
-from murmura.node.cli.commands.new import command, run_file_for
-from murmura.node.create import corpus as corpus_module
-from murmura.node.create import scaling_rules
-from murmura.node.create.architecture import llama_of_size
+from murmura.node.commands.cli.commands.new import command, run_file_for
+from murmura.node.commands.create import corpus as corpus_module
+from murmura.node.commands.create import scaling_rules
+from murmura.node.commands.create.architecture import llama_of_size
+from murmura.node.daemon.files.sharing import shard_exchange
 from murmura.node.errors import ConfigError
-from murmura.node.files.sharing import shard_exchange
-from murmura.node.host.config import NodeConfig
+from murmura.node.machine.host.config import NodeConfig
 from murmura.protocols.run import run_from_plain
 from murmura.swarm.data.shards.cache import Cache
 from murmura.swarm.data.shards.opening import stored_list

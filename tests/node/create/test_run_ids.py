@@ -2,7 +2,7 @@
 
 import pytest
 
-from murmura.node.cli.commands.new import command
+from murmura.node.commands.cli.commands.new import command
 from tests.node.create.recorded import fixed_machine, recorded_ids, run_id_of, write_inputs
 
 RUN_IDS = recorded_ids()

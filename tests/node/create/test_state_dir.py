@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from murmura.node.amendments.keys import default_key
-from murmura.node.cli.entry import run as cli
-from murmura.node.host.identity import Identity
+from murmura.node.commands.cli.entry import run as cli
+from murmura.node.machine.host.identity import Identity
+from murmura.node.stored.amendments.keys import default_key
 from tests.node.create.recorded import fixed_machine, write_inputs
 
 

@@ -4,7 +4,7 @@ import tomllib
 
 import pytest
 
-from murmura.node.cli.entry import run as cli
+from murmura.node.commands.cli.entry import run as cli
 from murmura.protocols.run import run_from_plain
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.data.corpus.goal import GoalGuess

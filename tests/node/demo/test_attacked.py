@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 import torch
 
-from murmura.node.demo.scenarios.collective.attacked import (
+from murmura.node.commands.demo.scenarios.collective.attacked import (
     PEERS,
     Figures,
     _broken_bounds,
     _plan,
     _summary,
 )
-from murmura.node.demo.scenarios.collective.attacker import HABITS
+from murmura.node.commands.demo.scenarios.collective.attacker import HABITS
 
 GOOD = Figures(
     peers=PEERS,

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from murmura.node.demo.scenarios.collective.cluster import CollectiveSnapshot, view
-from murmura.node.demo.scenarios.collective.figures import Figures, broken_bounds
-from murmura.node.demo.scenarios.collective.plan import make_plan
+from murmura.node.commands.demo.scenarios.collective.cluster import CollectiveSnapshot, view
+from murmura.node.commands.demo.scenarios.collective.figures import Figures, broken_bounds
+from murmura.node.commands.demo.scenarios.collective.plan import make_plan
 
 GOOD = Figures(
     peers=4,

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from murmura.node.demo.scenarios.gossip.figures import Figures, broken_bounds
+from murmura.node.commands.demo.scenarios.gossip.figures import Figures, broken_bounds
 
 GOOD = Figures(
     peers=8,

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.demo import main
-from murmura.node.demo.result import Options, Result, Slow
+from murmura.node.commands.demo import main
+from murmura.node.commands.demo.result import Options, Result, Slow
 from murmura.node.errors import NodeError
 
 

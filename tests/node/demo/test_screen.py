@@ -7,9 +7,13 @@ import time
 
 import pytest
 
-from murmura.node.demo import screen
-from murmura.node.demo.scenarios.pipeline.cluster import PipelineCluster, PipelineSnapshot, view
-from murmura.node.demo.screen import LiveScreen, PlainScreen, headline, open_screen
+from murmura.node.commands.demo import screen
+from murmura.node.commands.demo.scenarios.pipeline.cluster import (
+    PipelineCluster,
+    PipelineSnapshot,
+    view,
+)
+from murmura.node.commands.demo.screen import LiveScreen, PlainScreen, headline, open_screen
 
 VIEW = view(120)
 SCENE = PipelineCluster(

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from murmura.node.demo import watching
-from murmura.node.demo.runner import Fault, Swarm, train
-from murmura.node.demo.scenarios.pipeline import faults
-from murmura.node.demo.scenarios.pipeline.cluster import PipelineCluster, view
-from murmura.node.demo.watching import Watch
+from murmura.node.commands.demo import watching
+from murmura.node.commands.demo.runner import Fault, Swarm, train
+from murmura.node.commands.demo.scenarios.pipeline import faults
+from murmura.node.commands.demo.scenarios.pipeline.cluster import PipelineCluster, view
+from murmura.node.commands.demo.watching import Watch
 from murmura.node.errors import NodeError, NotRunningError
 
 

@@ -18,8 +18,8 @@ from typing import Any
 
 import msgpack
 
-from murmura.node.dht.messages import Meet
-from murmura.node.dht.process.directory_node import DirectoryNode
+from murmura.node.machine.dht.messages import Meet
+from murmura.node.machine.dht.process.directory_node import DirectoryNode
 
 # isort: split
 from hivemind.dht.routing import DHTID

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import trio
 
-from murmura.node.dht.client import DhtDirectory, DirectoryTimes
-from murmura.node.host.clock import unix_s
-from murmura.node.host.identity import Identity, verify_signature
-from murmura.node.p2pd.host import P2pdHost
-from murmura.node.p2pd.process import P2pdOptions
+from murmura.node.machine.dht.client import DhtDirectory, DirectoryTimes
+from murmura.node.machine.host.clock import unix_s
+from murmura.node.machine.host.identity import Identity, verify_signature
+from murmura.node.machine.p2pd.host import P2pdHost
+from murmura.node.machine.p2pd.process import P2pdOptions
 from murmura.protocols.ids import PeerID
 from testkit.patience import PATIENCE_S
 from testkit.ports.directory import Member

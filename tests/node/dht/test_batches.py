@@ -7,7 +7,7 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from murmura.node.dht.process.batches import as_many_as_fit, batches
+from murmura.node.machine.dht.process.batches import as_many_as_fit, batches
 
 SIZES = st.lists(st.integers(1, 50), max_size=60)
 

@@ -14,10 +14,10 @@ import pytest
 import trio
 import trio.testing
 
-from murmura.node.dht import client as client_module
-from murmura.node.dht.client import STORED_AT_ONCE, DhtDirectory
-from murmura.node.dht.link import DhtProcessError
-from murmura.node.dht.messages import (
+from murmura.node.machine.dht import client as client_module
+from murmura.node.machine.dht.client import STORED_AT_ONCE, DhtDirectory
+from murmura.node.machine.dht.link import DhtProcessError
+from murmura.node.machine.dht.messages import (
     AskStatistics,
     Found,
     FoundRecord,
@@ -31,7 +31,7 @@ from murmura.node.dht.messages import (
     Store,
     Stored,
 )
-from murmura.node.host.identity import verify_signature
+from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.ids import PeerID
 from murmura.protocols.records import Statement, key_digest, open_record_untrusted
 from testkit.fakes.signer import SeededSigner
@@ -76,7 +76,7 @@ class Played:
 
 
 class PlayedLink:
-    """Stands in for node.dht.link.DhtLink."""
+    """Stands in for node.machine.dht.link.DhtLink."""
 
     def __init__(self, played: Played, pid: int) -> None:
         self.played = played

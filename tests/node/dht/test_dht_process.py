@@ -23,7 +23,7 @@ pytestmark = pytest.mark.process
 def test_the_process_comes_up_without_torch() -> None:
     """It keeps a dictionary: torch would make it 3 s slower and 215 MB larger."""
     code = (
-        "import sys, murmura.node.dht.process.directory_node\n"
+        "import sys, murmura.node.machine.dht.process.directory_node\n"
         "print([m for m in ('torch', 'numpy', 'trio', 'libp2p') if m in sys.modules])"
     )
     done = subprocess.run(
@@ -36,8 +36,8 @@ def test_a_large_value_is_paid_for_before_it_is_decoded() -> None:
     """A dictionary of nothing but empty containers takes 70 times its bytes when decoded; in a process of its own."""
     code = """
 from types import SimpleNamespace
-from murmura.node.dht.process.protocol import DHTProtocol, DirectoryProtocol, RecordChecker
-from murmura.node.dht.process.record_store import StoreLimits
+from murmura.node.machine.dht.process.protocol import DHTProtocol, DirectoryProtocol, RecordChecker
+from murmura.node.machine.dht.process.record_store import StoreLimits
 
 us = SimpleNamespace(record_validator=RecordChecker(StoreLimits()))
 decoded = []
@@ -65,8 +65,8 @@ def test_the_largest_answer_and_the_largest_handover_fit_what_the_transport_take
     """A key under which as many peers as may have said as much as they may: 4.7 MB, and 4 MiB go into a message."""
     code = """
 import os
-from murmura.node.dht.process.protocol import DHTID, DHTProtocol, StoredDictionaries
-from murmura.node.dht.process.record_store import RecordStore, StoreLimits
+from murmura.node.machine.dht.process.protocol import DHTID, DHTProtocol, StoredDictionaries
+from murmura.node.machine.dht.process.record_store import RecordStore, StoreLimits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.records import RECORD_BYTES_MAX, Statement
 from hivemind.utils import get_dht_time

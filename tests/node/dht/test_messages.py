@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from murmura.node.dht.messages import (
+from murmura.node.machine.dht.messages import (
     LENGTH,
     MESSAGE_BYTES_MAX,
     Failed,

@@ -5,9 +5,9 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from murmura.node.dht.process.allowance import PEERS_MAX, Allowance
-from murmura.node.dht.process.record_store import RecordStore, StoreLimits
-from murmura.node.dht.record_cache import KEYS_MAX, RecordCache
+from murmura.node.machine.dht.process.allowance import PEERS_MAX, Allowance
+from murmura.node.machine.dht.process.record_store import RecordStore, StoreLimits
+from murmura.node.machine.dht.record_cache import KEYS_MAX, RecordCache
 from murmura.protocols.ids import PeerID
 from murmura.protocols.records import Refusal, Statement, key_digest
 

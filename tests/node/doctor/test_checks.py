@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from murmura.node.doctor.checks import examine
-from murmura.node.doctor.finding import Finding
-from murmura.node.doctor.reachability import second_time
+from murmura.node.commands.doctor.checks import examine
+from murmura.node.commands.doctor.finding import Finding
+from murmura.node.commands.doctor.reachability import second_time
 from murmura.node.errors import UnavailableError
-from murmura.node.host.config import load
+from murmura.node.machine.host.config import load
 from testkit.node.runs import sha256_of_text, write_right_run, write_run
 from tests.node.cli.samples import STATUS
 
@@ -78,7 +78,8 @@ def test_room_for_checkpoints_is_compared_with_the_disk(
 ) -> None:
     assert findings(tmp_path)["disk space"].ok
     monkeypatch.setattr(
-        "murmura.node.doctor.checks.shutil.disk_usage", lambda path: SimpleNamespace(free=100 << 20)
+        "murmura.node.commands.doctor.checks.shutil.disk_usage",
+        lambda path: SimpleNamespace(free=100 << 20),
     )
     full = findings(tmp_path)["disk space"]
     assert not full.ok
@@ -99,7 +100,7 @@ def test_a_node_that_runs_here_is_asked_and_its_own_port_is_no_problem(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        "murmura.node.doctor.checks.running_node",
+        "murmura.node.commands.doctor.checks.running_node",
         lambda paths: status_of_running(clock_skew_seconds=-70.0),
     )
     found = list(
@@ -120,7 +121,7 @@ def test_peers_are_asked_until_one_answers_a_second_time(monkeypatch: pytest.Mon
             raise UnavailableError("nobody answers")
         return {"software": "0.0.9", "clock_skew_seconds": 0.2}
 
-    monkeypatch.setattr("murmura.node.doctor.reachability.status_of", status_of)
+    monkeypatch.setattr("murmura.node.commands.doctor.reachability.status_of", status_of)
     found = list(second_time(["/a", "/b", "/c"], invite=None, compare_clock=True))
     assert asked == ["/a", "/b"]
     assert [(item.name, item.ok) for item in found] == [

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from murmura.node.doctor.from_outside import from_outside, only_at_home
+from murmura.node.commands.doctor.from_outside import from_outside, only_at_home
 
 HOME = "/ip4/192.168.1.10/tcp/4001/p2p/X"
 

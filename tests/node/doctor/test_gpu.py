@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from murmura.node.doctor.finding import Finding
-from murmura.node.doctor.gpu import HINT, NOT_FOUND, device_choice, find_gpus, verify_gpus
+from murmura.node.commands.doctor.finding import Finding
+from murmura.node.commands.doctor.gpu import HINT, NOT_FOUND, device_choice, find_gpus, verify_gpus
 from testkit.node.doctor.drivers import CUDA, driver
 from testkit.node.host.machines import machine_with
 

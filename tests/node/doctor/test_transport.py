@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from murmura.node.doctor import transport
+from murmura.node.commands.doctor import transport
 from murmura.node.errors import ConfigError
 
 

@@ -7,7 +7,7 @@ import pytest
 import torch
 
 from murmura.node.errors import NodeError
-from murmura.node.export.destination import check_destination, exported_run
+from murmura.node.stored.exports.destination import check_destination, exported_run
 from murmura.swarm.export.single_file import describe, write_tensors
 from testkit.swarm.tiny import tiny_run
 

@@ -6,7 +6,7 @@ import pytest
 from huggingface_hub import constants
 
 from murmura.node.errors import NodeError
-from murmura.node.export.hub import Repository
+from murmura.node.stored.exports.hub import Repository
 from testkit.fakes.writable_hub import REPO, TOKEN, open_hub
 
 

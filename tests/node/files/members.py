@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import trio
 
-from murmura.node.training.building import build_services
-from murmura.node.training.starter import TrainingStarter
+from murmura.node.daemon.training.building import build_services
+from murmura.node.daemon.training.starter import TrainingStarter
 from testkit.node.nodes import invite_of
 
 

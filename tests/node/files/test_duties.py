@@ -10,8 +10,8 @@ from unittest import mock
 import pytest
 import trio
 
-from murmura.node.files.sharing import shard_exchange
-from murmura.node.monitoring.disclosure import stop_warning
+from murmura.node.daemon.files.sharing import shard_exchange
+from murmura.node.daemon.monitoring.disclosure import stop_warning
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.shards import directory
 from murmura.swarm.data.shards.fingerprints import difference, fingerprints, fingerprints_name

@@ -5,9 +5,9 @@ import shutil
 import pytest
 import trio
 
-from murmura.node.files.duties import Duties
-from murmura.node.files.run_end import RunEnd
-from murmura.node.files.run_files import RunFiles
+from murmura.node.daemon.files.duties import Duties
+from murmura.node.daemon.files.run_end import RunEnd
+from murmura.node.daemon.files.run_files import RunFiles
 from murmura.swarm.data.shards.directory import sha256_of
 from murmura.swarm.files.giving import GivenFiles
 from murmura.swarm.hosting.compute import ComputeThread

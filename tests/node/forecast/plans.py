@@ -1,7 +1,7 @@
 """Forecasts at given speeds."""
 
-from murmura.node.forecast.hardware import Hardware, SampleRate
-from murmura.node.forecast.plan import plan_for
+from murmura.node.stored.forecast.hardware import Hardware, SampleRate
+from murmura.node.stored.forecast.plan import plan_for
 
 
 def plan(run, nodes, rates=(), *, alone, upload_bytes_s):

@@ -7,17 +7,17 @@ from dataclasses import replace
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.cli.entry import run as cli
-from murmura.node.create.choices import Choices
-from murmura.node.create.drafting import draft_run
-from murmura.node.create.members import efficiency_advice
-from murmura.node.forecast.comparison import plans
-from murmura.node.forecast.equivalents import in_other_modes
-from murmura.node.forecast.hardware import GPU_FLOPS, FlopRate, Hardware
-from murmura.node.forecast.plan import estimate
-from murmura.node.forecast.traffic import expected_traffic
-from murmura.node.host.config import NodeConfig
+from murmura.node.commands.cli.entry import run as cli
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.drafting import draft_run
+from murmura.node.commands.create.members import efficiency_advice
+from murmura.node.machine.host.config import NodeConfig
 from murmura.node.modes import info_of
+from murmura.node.stored.forecast.comparison import plans
+from murmura.node.stored.forecast.equivalents import in_other_modes
+from murmura.node.stored.forecast.hardware import GPU_FLOPS, FlopRate, Hardware
+from murmura.node.stored.forecast.plan import estimate
+from murmura.node.stored.forecast.traffic import expected_traffic
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import MixtureSpec
 from murmura.protocols.shown import duration
@@ -80,7 +80,7 @@ def test_plan_gives_the_time_that_new_states_for_the_same_options(planned, mode)
 
 @pytest.mark.parametrize("mode", ["collective", "gossip", "pipeline", "moe"])
 def test_a_node_announces_the_traffic_that_plan_gives(planned, monkeypatch, mode):
-    monkeypatch.setattr("murmura.node.forecast.hardware.gpu_memory_bytes", lambda _: 1 << 34)
+    monkeypatch.setattr("murmura.node.stored.forecast.hardware.gpu_memory_bytes", lambda _: 1 << 34)
     draft = drafted(mode, MIXTURE, tokens=10**11)
     plan = planned(draft, f"--nodes 3 --tflops {GPU_FLOPS / 1e12}")
     day_gb = re.search(r"roughly ([\d.]+) GB per day", expected_traffic(draft.run(), ONE_CORE))[1]

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from murmura.node.modes import MODES, info_of
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.run import RunSpec
 from murmura.swarm.measuring import Measured, rate
 from testkit.node.processes import murmura

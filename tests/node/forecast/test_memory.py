@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from murmura.node.errors import ConfigError
-from murmura.node.forecast.memory import check_fits, forecast_lines, forecasts
-from murmura.node.host.config import NodeConfig
-from murmura.node.run.file import options_of, refused_pattern, run_from_plain
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.stored.forecast.memory import check_fits, forecast_lines, forecasts
+from murmura.node.stored.run_file.reading import options_of, refused_pattern, run_from_plain
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.kinds.models.registry import model_kind

@@ -7,9 +7,9 @@ from dataclasses import replace
 import click
 import pytest
 
-from murmura.node.cli.options import Bandwidth
-from murmura.node.forecast.comparison import recommended
-from murmura.node.forecast.equivalents import in_other_modes
+from murmura.node.commands.cli.options import Bandwidth
+from murmura.node.stored.forecast.comparison import recommended
+from murmura.node.stored.forecast.equivalents import in_other_modes
 from murmura.protocols.run import RunSpec, run_from_plain
 from murmura.swarm.collective import host_work
 from testkit.node.forecast.runs import run_of

@@ -10,9 +10,9 @@ from dataclasses import replace
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.cli.entry import run as cli
-from murmura.node.forecast import bench, measuring
-from murmura.node.run.file import read_run_file
+from murmura.node.commands.cli.entry import run as cli
+from murmura.node.stored.forecast import bench, measuring
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.collective import host_work
 from murmura.swarm.collective.timing import scaling
 from murmura.swarm.measuring import Measured
@@ -56,7 +56,7 @@ def test_a_stated_speed_replaces_the_benchmark_in_every_mode(planned):
 
 @pytest.mark.process
 def test_a_stated_speed_loads_no_torch(tmp_path):
-    code = "import sys; from murmura.node.cli.entry import run; sys.exit(run(sys.argv[1:]) or 'torch' in sys.modules)"
+    code = "import sys; from murmura.node.commands.cli.entry import run; sys.exit(run(sys.argv[1:]) or 'torch' in sys.modules)"
     command = [sys.executable, "-c", code, "plan", str(write_run(tmp_path)), *SPEED]
     subprocess.run(command, check=True, timeout=PATIENCE_S)
 

@@ -7,12 +7,12 @@ from types import SimpleNamespace
 import pytest
 
 from murmura.moe.timing import load
-from murmura.node.cli.entry import run as cli
-from murmura.node.create.choices import Choices
-from murmura.node.create.faster_mode import faster_mode_warning
-from murmura.node.create.run_file import create_run_file
-from murmura.node.forecast.equivalents import in_other_modes
-from murmura.node.run.file import read_run_file
+from murmura.node.commands.cli.entry import run as cli
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.faster_mode import faster_mode_warning
+from murmura.node.commands.create.run_file import create_run_file
+from murmura.node.stored.forecast.equivalents import in_other_modes
+from murmura.node.stored.run_file.reading import read_run_file
 from testkit.node.forecast.runs import SPEED, write_run
 from tests.node.forecast.plans import plan
 

@@ -6,10 +6,10 @@ from itertools import pairwise
 
 import pytest
 
-from murmura.node.history import output, timeline
-from murmura.node.history.event_file import EventFile
-from murmura.node.history.metrics_file import MetricsFile
-from murmura.node.history.sampling import Observation, observe
+from murmura.node.stored.history import output, timeline
+from murmura.node.stored.history.event_file import EventFile
+from murmura.node.stored.history.metrics_file import MetricsFile
+from murmura.node.stored.history.sampling import Observation, observe
 from murmura.protocols.validation import Validation
 from murmura.swarm.mode import Progress
 

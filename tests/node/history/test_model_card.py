@@ -8,8 +8,8 @@ import pytest
 import yaml
 from markdown_it import MarkdownIt
 
-from murmura.node.history.contributions import unit_of
-from murmura.node.history.model_card import write_credits
+from murmura.node.stored.history.contributions import unit_of
+from murmura.node.stored.history.model_card import write_credits
 from murmura.protocols.contributions.report import Entry, summarize
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import HuggingFaceSpec

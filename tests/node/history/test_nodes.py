@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 import trio
 
-from murmura.node.cli.entry import run as cli
-from murmura.node.participation.crediting import Crediting, ask_members
-from murmura.node.participation.recording import Recording, history_of
+from murmura.node.commands.cli.entry import run as cli
+from murmura.node.daemon.participation.crediting import Crediting, ask_members
+from murmura.node.daemon.participation.recording import Recording, history_of
 from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
 from testkit.node.collective_runs import finished, play, train, until
 from testkit.node.nodes import invite_of

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from murmura.node.host.clock import PEERS_MAX, ClockSkew, WallClock
+from murmura.node.machine.host.clock import PEERS_MAX, ClockSkew, WallClock
 from murmura.protocols.records import SKEW_S_MAX
 from testkit.fakes.signer import SeededSigner
 

@@ -9,7 +9,7 @@ import pytest
 
 from murmura.node.errors import ConfigError
 from murmura.node.exit_codes import CONFIG
-from murmura.node.host.config import KEYS, env_name, kind_of, load
+from murmura.node.machine.host.config import KEYS, env_name, kind_of, load
 
 HOME = {"HOME": "/home/somebody"}
 PEER = "12D3KooWBXu3uGPMkjjxViK6autSnFH5QaKJgTwW8CaSxYSD6yYL"

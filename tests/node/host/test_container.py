@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from murmura.node.host.container import cores_available, memory_limit_bytes
+from murmura.node.machine.host.container import cores_available, memory_limit_bytes
 
 CORES = len(os.sched_getaffinity(0))
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from murmura.node.errors import BusyError, PermissionRefusedError
-from murmura.node.host.files import exclusive, kept_from_cleaners, write_atomically
+from murmura.node.machine.host.files import exclusive, kept_from_cleaners, write_atomically
 
 
 def test_a_file_is_replaced_whole_and_private(tmp_path: Path) -> None:

@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from murmura.node.host.gpus import CUDA_BUILDS, TORCH, Gpu, installed_gpus, remedy
+from murmura.node.machine.host.gpus import CUDA_BUILDS, TORCH, Gpu, installed_gpus, remedy
 from testkit.node.host.machines import machine_with
 from testkit.node.processes import REPOSITORY
 

@@ -3,7 +3,7 @@ import platform
 import pytest
 import trio
 
-from murmura.node.host.heap import trim_above
+from murmura.node.machine.host.heap import trim_above
 from murmura.swarm.system.readings import resident_bytes
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from murmura.node.errors import ConfigError
-from murmura.node.host.config import load
-from murmura.node.host.http_address import HttpAddress, parse_address
+from murmura.node.machine.host.config import load
+from murmura.node.machine.host.http_address import HttpAddress, parse_address
 
 
 @pytest.mark.parametrize(

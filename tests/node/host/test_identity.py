@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from murmura.node.errors import ConfigError, PermissionRefusedError
-from murmura.node.host.identity import Identity, verify_signature
+from murmura.node.machine.host.identity import Identity, verify_signature
 from murmura.protocols.ids import PeerID
 
 
@@ -89,7 +89,7 @@ def test_a_signature_holds_for_its_signer_and_message_only(tmp_path: Path) -> No
 
 
 def test_identity_needs_none_of_the_heavy_libraries() -> None:
-    code = "import sys, murmura.node.host.identity; print([m for m in ('torch', 'hivemind', 'libp2p', 'trio', 'google.protobuf') if m in sys.modules])"
+    code = "import sys, murmura.node.machine.host.identity; print([m for m in ('torch', 'hivemind', 'libp2p', 'trio', 'google.protobuf') if m in sys.modules])"
     assert (
         subprocess.run(
             [sys.executable, "-c", code], capture_output=True, text=True, check=True

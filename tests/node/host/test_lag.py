@@ -6,7 +6,7 @@ import pytest
 import trio
 import trio.testing
 
-from murmura.node.host.lag import IDLE_PERIOD_S, SAMPLES_MAX, LagMeter
+from murmura.node.machine.host.lag import IDLE_PERIOD_S, SAMPLES_MAX, LagMeter
 
 pytestmark = pytest.mark.trio
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from murmura.node.host.limits import (
+from murmura.node.machine.host.limits import (
     MemoryLimit,
     cap_library_threads,
     processor,

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from murmura.node.host import logs
-from murmura.node.host.logs import RepeatFilter, about, flush_all, set_up, utc_text
+from murmura.node.machine.host import logs
+from murmura.node.machine.host.logs import RepeatFilter, about, flush_all, set_up, utc_text
 
 log = logging.getLogger("murmura.node.test")
 

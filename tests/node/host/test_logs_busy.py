@@ -14,10 +14,10 @@ import pytest
 import trio
 import trio.testing
 
-from murmura.node.host.logs import RepeatFilter
-from murmura.node.host.systemd import Supervisor
-from murmura.node.monitoring.heartbeat import beat, watch_health
-from murmura.node.participation.participation import Participation
+from murmura.node.daemon.monitoring.heartbeat import beat, watch_health
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.machine.host.logs import RepeatFilter
+from murmura.node.machine.host.systemd import Supervisor
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.swarm.mode import Progress
 from testkit.node.nodes import World, invite_of, open_world

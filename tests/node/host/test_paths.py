@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.cli.entry import run as cli
+from murmura.node.commands.cli.entry import run as cli
 from murmura.node.errors import ConfigError, PermissionRefusedError
-from murmura.node.host.paths import Paths, default_config_file, make_private_dir
+from murmura.node.machine.host.paths import Paths, default_config_file, make_private_dir
 from murmura.swarm.system.calls import SOCKET_PATH_BYTES_MAX
 
 

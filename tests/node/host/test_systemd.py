@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from murmura.node.host.systemd import Supervisor, stderr_is_journal
+from murmura.node.machine.host.systemd import Supervisor, stderr_is_journal
 
 
 def test_it_hears_that_we_are_ready_what_we_do_and_that_we_stop(tmp_path: Path) -> None:

@@ -11,8 +11,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from murmura.node.errors import ConfigError
-from murmura.node.host.toml_file import line_of, read_toml_file
-from murmura.node.host.toml_mistakes import correction
+from murmura.node.machine.host.toml_file import line_of, read_toml_file
+from murmura.node.machine.host.toml_mistakes import correction
 
 TEXT = 'name = "Anna"\n[model]\nlayers = 3\n'
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from murmura.node.http.history import History, Point
+from murmura.node.stored.history.curves import History, Point
 
 
 def point(at_s: float, step: int = 0, loss: float | None = 1.23456789) -> Point:

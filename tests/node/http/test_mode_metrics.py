@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 import trio
 
+from murmura.node.daemon.training.building import build_services
 from murmura.node.http.metrics import metric_units
 from murmura.node.modes import MODES
 from murmura.node.services import ServiceGroup
-from murmura.node.training.building import build_services
 from murmura.swarm.units import Unit
 from testkit.node.nodes import World, invite_of, open_world
 from testkit.node.runs import sha256_of_text, write_right_run

@@ -10,8 +10,8 @@ from http.client import HTTPConnection
 import openai
 import pytest
 
+from murmura.node.http.completions.scheduler import Scheduler
 from murmura.node.http.listener import CONNECTIONS_MAX
-from murmura.node.serving.scheduler import Scheduler
 from testkit.node.serving.server import served
 from testkit.patience import PATIENCE_S
 from tests.node.serving.scripted import ANSWER, Scripted

@@ -12,13 +12,13 @@ import pytest
 import trio
 import trio.testing
 
+from murmura.node.daemon.joining.joining import MemberRecord
+from murmura.node.daemon.monitoring.heartbeat import watch_health
+from murmura.node.daemon.monitoring.status import build_status, one_line, unhealthy_reasons
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.daemon.participation.public_status import public_status
 from murmura.node.errors import IdentityTakenError
-from murmura.node.host.identity import Identity
-from murmura.node.joining.joining import MemberRecord
-from murmura.node.monitoring.heartbeat import watch_health
-from murmura.node.monitoring.status import build_status, one_line, unhealthy_reasons
-from murmura.node.participation.participation import Participation
-from murmura.node.participation.public_status import public_status
+from murmura.node.machine.host.identity import Identity
 from murmura.protocols.duplicate import Start
 from murmura.protocols.founding import MODEL_HOLDER
 from murmura.protocols.lifecycle import LifecycleState
@@ -607,5 +607,9 @@ def test_a_run_that_stands_still_is_unhealthy_and_one_that_goes_on_again_is_not(
 
     with caplog.at_level("INFO"):
         play(tmp_path, scene)
-    said = [r.getMessage() for r in caplog.records if r.name == "murmura.node.monitoring.heartbeat"]
+    said = [
+        r.getMessage()
+        for r in caplog.records
+        if r.name == "murmura.node.daemon.monitoring.heartbeat"
+    ]
     assert [text.split(":")[0] for text in said] == ["unhealthy", "healthy again"]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from murmura.node.lifecycle.introductions import ANSWERED_S, Introductions
+from murmura.node.machine.lifecycle.introductions import ANSWERED_S, Introductions
 from testkit.fakes.signer import SeededSigner
 
 ONE, OTHER = (SeededSigner(number).peer_id for number in range(2))

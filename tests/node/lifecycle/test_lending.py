@@ -11,12 +11,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from trio.testing import MockClock
 
-from murmura.node.forecast.traffic import expected_traffic
-from murmura.node.host import other_programs
-from murmura.node.host.config import NodeConfig
-from murmura.node.lifecycle import pausing
-from murmura.node.lifecycle.allowance import Allowance
-from murmura.node.lifecycle.state import NodeLifecycle
+from murmura.node.machine.host import other_programs
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.machine.lifecycle import pausing
+from murmura.node.machine.lifecycle.allowance import Allowance
+from murmura.node.machine.lifecycle.state import NodeLifecycle
+from murmura.node.stored.forecast.traffic import expected_traffic
 from murmura.protocols.pausing import Facts, Pausing
 from murmura.protocols.run import run_from_plain
 from murmura.swarm.calls import CALL_FAILURES, Rates

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from murmura.node.host.config import load
-from murmura.node.lifecycle import notices
-from murmura.node.lifecycle.notices import Notices, cloud_of
-from murmura.node.lifecycle.state import NodeLifecycle
+from murmura.node.machine.host.config import load
+from murmura.node.machine.lifecycle import notices
+from murmura.node.machine.lifecycle.notices import Notices, cloud_of
+from murmura.node.machine.lifecycle.state import NodeLifecycle
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.notices import Cloud, NoticeError, NoticePoll
 from testkit.fakes.metadata import MetadataServer, served

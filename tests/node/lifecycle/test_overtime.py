@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from murmura.node.lifecycle.overtime import Overtime
+from murmura.node.machine.lifecycle.overtime import Overtime
 from murmura.node.services import ServiceGroup
 from murmura.swarm.hosting.progress import advance
 

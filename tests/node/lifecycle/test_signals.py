@@ -10,8 +10,8 @@ import pytest
 import trio
 import trio.testing
 
-from murmura.node.lifecycle.signals import watch_signals
-from murmura.node.lifecycle.state import NodeLifecycle
+from murmura.node.machine.lifecycle.signals import watch_signals
+from murmura.node.machine.lifecycle.state import NodeLifecycle
 from murmura.protocols.lifecycle import LifecycleState
 
 DRAIN_S = 20.0

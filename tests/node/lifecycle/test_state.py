@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from murmura.node.lifecycle.state import NodeLifecycle
+from murmura.node.machine.lifecycle.state import NodeLifecycle
 from murmura.protocols.lifecycle import LifecycleState
 
 

@@ -6,10 +6,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from murmura.node.host.clock import unix_s
-from murmura.node.host.identity import Identity
-from murmura.node.p2pd.host import P2pdHost
-from murmura.node.p2pd.process import P2pdOptions
+from murmura.node.machine.host.clock import unix_s
+from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.p2pd.host import P2pdHost
+from murmura.node.machine.p2pd.process import P2pdOptions
 from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.replies import ErrorReply, Hello

@@ -15,12 +15,12 @@ import pytest
 import trio
 
 from murmura.node.errors import ConfigError, UnavailableError
-from murmura.node.light import ask, by_libp2p
-from murmura.node.light.ask import Asker, status_of
-from murmura.node.light.by_p2pd import Questions
-from murmura.node.light.question import read_target
-from murmura.node.light.short_p2pd import ShortP2pd
-from murmura.node.p2pd.binary import find_p2pd
+from murmura.node.machine.light import ask, by_libp2p
+from murmura.node.machine.light.ask import Asker, status_of
+from murmura.node.machine.light.by_p2pd import Questions
+from murmura.node.machine.light.question import read_target
+from murmura.node.machine.light.short_p2pd import ShortP2pd
+from murmura.node.machine.p2pd.binary import find_p2pd
 from murmura.protocols.invite import Invite
 from murmura.swarm.calls import Service
 from testkit.fakes.signer import SeededSigner

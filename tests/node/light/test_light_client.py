@@ -16,7 +16,7 @@ import pytest
 import trio
 
 from murmura.node import exit_codes
-from murmura.node.light.by_libp2p import Rounds
+from murmura.node.machine.light.by_libp2p import Rounds
 from murmura.protocols.invite import Invite
 from murmura.swarm.calls import Service
 from testkit.fakes.signer import SeededSigner
@@ -44,7 +44,7 @@ SOMEBODY = SeededSigner(9).peer_id
 
 
 async def ask(address: str, *options: str, says: str = "") -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-P", "-m", "murmura.node.light.client", address, *options]
+    command = [sys.executable, "-P", "-m", "murmura.node.machine.light.client", address, *options]
     run = partial(
         subprocess.run,
         command,

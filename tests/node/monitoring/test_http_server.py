@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 import trio
 
+from murmura.node.daemon.monitoring.http_server import HttpServer, load_token, open_server
+from murmura.node.daemon.participation.participation import Participation
 from murmura.node.errors import BusyError, ConfigError
 from murmura.node.http import listener as listener_module
 from murmura.node.http.listener import CONNECTIONS_MAX
-from murmura.node.monitoring.http_server import HttpServer, load_token, open_server
-from murmura.node.participation.participation import Participation
 from testkit.node.nodes import open_world
 from testkit.patience import PATIENCE_S
 from tests.node.http.client import get, send

@@ -11,11 +11,16 @@ import pytest
 import trio
 import trio.testing
 
-from murmura.node.host.systemd import Supervisor
-from murmura.node.monitoring.heartbeat import MEASURE_EVERY_S, beat
-from murmura.node.monitoring.liveness import TASK_S_MAX, WAITS_S, alive_problem, ready_problem
-from murmura.node.monitoring.status import build_status
-from murmura.node.participation.participation import Participation
+from murmura.node.daemon.monitoring.heartbeat import MEASURE_EVERY_S, beat
+from murmura.node.daemon.monitoring.liveness import (
+    TASK_S_MAX,
+    WAITS_S,
+    alive_problem,
+    ready_problem,
+)
+from murmura.node.daemon.monitoring.status import build_status
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.machine.host.systemd import Supervisor
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import Progress
 from testkit.node.nodes import open_world

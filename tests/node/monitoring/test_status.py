@@ -11,7 +11,7 @@ import pytest
 import trio
 import trio.testing
 
-from murmura.node.monitoring.status import SCHEMA_VERSION, build_status
+from murmura.node.daemon.monitoring.status import SCHEMA_VERSION, build_status
 from testkit.node.nodes import invite_of, open_world
 from tests.node.cli.samples import STATUS
 

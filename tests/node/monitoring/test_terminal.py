@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 import trio
 
-from murmura.node.host.config import load
-from murmura.node.host.logs import TerminalFormatter
-from murmura.node.lifecycle.state import NodeLifecycle
-from murmura.node.monitoring.terminal import (
+from murmura.node.daemon.monitoring.terminal import (
     end_lines,
     first_lines,
     progress_line,
     replaces_log,
 )
-from murmura.node.run.join_command import JoinCommand
+from murmura.node.machine.host.config import load
+from murmura.node.machine.host.logs import TerminalFormatter
+from murmura.node.machine.lifecycle.state import NodeLifecycle
+from murmura.node.stored.run.join_command import JoinCommand
 from murmura.protocols.answers import Answers, Score
 from murmura.protocols.run.data import ChatsSpec, TurnsSpec
 from murmura.swarm.mode import Progress

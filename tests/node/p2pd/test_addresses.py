@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from murmura.node.errors import BusyError, ConfigError
-from murmura.node.p2pd.addresses import (
+from murmura.node.machine.p2pd.addresses import (
     address_to_bytes,
     addresses_from_bytes,
     at_announced_ports,

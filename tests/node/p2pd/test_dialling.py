@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable, Sequence
 import pytest
 import trio
 
-from murmura.node.p2pd.client import P2pdRefusedError
-from murmura.node.p2pd.dialling import RELAY_S, Dialler, first_of
-from murmura.node.p2pd.known_peers import KnownPeers
+from murmura.node.machine.p2pd.client import P2pdRefusedError
+from murmura.node.machine.p2pd.dialling import RELAY_S, Dialler, first_of
+from murmura.node.machine.p2pd.known_peers import KnownPeers
 from murmura.protocols.ids import PeerID
 from testkit.swarm.calling import run
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from murmura.node.p2pd.framing import MessageTooLongError, decode_length, encode_delimited
-from murmura.node.p2pd.hop_pb2 import RelayPeer
+from murmura.node.machine.p2pd.framing import MessageTooLongError, decode_length, encode_delimited
+from murmura.node.machine.p2pd.hop_pb2 import RelayPeer
 
 
 def test_a_message_is_prefixed_with_its_length() -> None:

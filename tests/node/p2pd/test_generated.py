@@ -10,7 +10,7 @@ from types import ModuleType
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 
-from murmura.node.p2pd import control_pb2, hop_pb2
+from murmura.node.machine.p2pd import control_pb2, hop_pb2
 
 ROOT = Path(__file__).parents[3]
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from murmura.node.p2pd.hop import (
+from murmura.node.machine.p2pd.hop import (
     HopMessageError,
     Status,
     agreed_untrusted,

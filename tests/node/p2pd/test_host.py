@@ -18,9 +18,9 @@ import pytest
 import trio
 
 from murmura.node.errors import BusyError, ConfigError
-from murmura.node.host.identity import Identity
-from murmura.node.p2pd.client import ControlClient
-from murmura.node.p2pd.host import P2pdHost
+from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.p2pd.client import ControlClient
+from murmura.node.machine.p2pd.host import P2pdHost
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import RunID
@@ -142,7 +142,7 @@ def test_sockets_that_were_tidied_away_are_made_anew(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As cleaners of /tmp do, and the end of a login with its runtime folder."""
-    monkeypatch.setattr("murmura.node.p2pd.host.REFRESH_S", 0.2)
+    monkeypatch.setattr("murmura.node.machine.p2pd.host.REFRESH_S", 0.2)
 
     async def main() -> None:
         async with two_hosts(folder) as (a, b):
@@ -179,8 +179,8 @@ def test_p2pd_outlives_the_other_programs_that_share_it(folder: Path) -> None:
 
 
 def test_a_p2pd_that_hangs_is_replaced(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("murmura.node.p2pd.host.REFRESH_S", 0.1)
-    monkeypatch.setattr("murmura.node.p2pd.host.MISSES_MAX", 2)
+    monkeypatch.setattr("murmura.node.machine.p2pd.host.REFRESH_S", 0.1)
+    monkeypatch.setattr("murmura.node.machine.p2pd.host.MISSES_MAX", 2)
 
     async def main() -> None:
         async with open_host(folder / "a") as a:

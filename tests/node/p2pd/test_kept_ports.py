@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from murmura.node.errors import BusyError
-from murmura.node.p2pd.kept_ports import KEPT_MAX, KeptPorts
+from murmura.node.machine.p2pd.kept_ports import KEPT_MAX, KeptPorts
 
 ANY = "/ip4/0.0.0.0/tcp/0"
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import psutil
 
-from murmura.node.p2pd.overlay import on_overlay, overlay_addresses, overlay_interfaces
+from murmura.node.machine.p2pd.overlay import on_overlay, overlay_addresses, overlay_interfaces
 
 TUNNELS = [IPv4Interface("10.9.0.2/24"), IPv4Interface("100.70.1.2/32")]
 

@@ -13,10 +13,10 @@ import pytest
 import trio
 import trio.testing
 
-from murmura.node.host.identity import Identity
-from murmura.node.p2pd.hop import HOP, STOP, Status, hop_answer, read_message, stop_connect
-from murmura.node.p2pd.host import P2pdHost
-from murmura.node.p2pd.relay import Relay
+from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.p2pd.hop import HOP, STOP, Status, hop_answer, read_message, stop_connect
+from murmura.node.machine.p2pd.host import P2pdHost
+from murmura.node.machine.p2pd.relay import Relay
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import PeerUnreachableError, Stream, StreamClosedError
 from murmura.protocols.relaying import RelayLimits

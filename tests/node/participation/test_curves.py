@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from murmura.node.history.sampling import Observation, observe
-from murmura.node.history.timeline import Timeline
-from murmura.node.participation.curves import WINDOW_S, Curves
+from murmura.node.daemon.participation.curves import WINDOW_S, Curves
+from murmura.node.stored.history.sampling import Observation, observe
+from murmura.node.stored.history.timeline import Timeline
 from murmura.swarm.mode import Progress
 
 

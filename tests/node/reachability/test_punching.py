@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from murmura.node.participation.participation import Participation
-from murmura.node.reachability.punching import Punching
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.machine.reachability.punching import Punching
 from murmura.protocols.ids import PeerID
 from murmura.protocols.punching import PUNCH_SERVICE, PunchRequest
 from murmura.protocols.schema import encode
@@ -109,7 +109,7 @@ def test_a_peer_that_cannot_introduce_is_skipped(
             connect(unconnected, {})
             order = [unconnected.peer_id, public.peer_id]
             monkeypatch.setattr(
-                "murmura.node.reachability.punching.relays_between", lambda *_: order
+                "murmura.node.machine.reachability.punching.relays_between", lambda *_: order
             )
             assert await Punching(left.node.machine, left.node.caller).introduce(
                 right.node.peer_id, again=True

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from murmura.node.participation.participation import Participation
-from murmura.node.reachability.reaching import LIBP2P_GREETING, Reaching, tcp_ports
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.machine.reachability.reaching import LIBP2P_GREETING, Reaching, tcp_ports
 from murmura.protocols.ids import PeerID
 from murmura.protocols.reach import REACH_SERVICE, Reach, ReachRequest, Way
 from murmura.protocols.replies import Hello

@@ -12,12 +12,12 @@ import pytest
 import torch
 
 from murmura.node import exit_codes
-from murmura.node.cli.commands import bench
-from murmura.node.cli.entry import run as cli
+from murmura.node.commands.cli.commands import bench
+from murmura.node.commands.cli.entry import run as cli
+from murmura.node.commands.report import random_run
+from murmura.node.commands.report.random_run import fitting_run
 from murmura.node.errors import ConfigError
-from murmura.node.forecast.memory import Memory
-from murmura.node.report import random_run
-from murmura.node.report.random_run import fitting_run
+from murmura.node.stored.forecast.memory import Memory
 from murmura.swarm.learner.task import TextTask
 from testkit.node.processes import murmura
 from testkit.node.report.sizes import TINY

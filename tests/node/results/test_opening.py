@@ -8,11 +8,11 @@ import pytest
 import torch
 from click.testing import CliRunner
 
-from murmura.node.cli.entry import murmura
+from murmura.node.commands.cli.entry import murmura
+from murmura.node.commands.results.source import is_from_run
 from murmura.node.errors import NodeError, NotRunningError
-from murmura.node.host.config import load
+from murmura.node.machine.host.config import load
 from murmura.node.modes import MODES
-from murmura.node.serving.source import is_from_run
 from murmura.protocols.run import run_from_plain
 from murmura.swarm.export.result import ResultError
 from murmura.swarm.inference.source import Source

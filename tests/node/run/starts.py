@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from murmura.node.host.config import EffectiveSettings, load
-from murmura.node.host.identity import Identity
-from murmura.node.run.last_flags import keep_flags
-from murmura.node.run.last_run import keep_last_run, with_last_run
-from murmura.node.run.membership import Membership, resolve
+from murmura.node.machine.host.config import EffectiveSettings, load
+from murmura.node.machine.host.identity import Identity
+from murmura.node.stored.run.last_flags import keep_flags
+from murmura.node.stored.run.last_run import keep_last_run, with_last_run
+from murmura.node.stored.run.membership import Membership, resolve
 from testkit.fakes.signer import SeededSigner
 from testkit.node.nodes import RUN_TOML
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import torch
 
-from murmura.node.amendments.store import Store
 from murmura.node.errors import NodeError
+from murmura.node.stored.amendments.store import Store
 from murmura.protocols.amendments.amendment import CONTINUE, Recut
 from murmura.protocols.run import run_from_plain
 from murmura.protocols.validation import Validation

@@ -7,7 +7,7 @@ import pytest
 import trio
 import trio.testing
 
-from murmura.node.run.begun import StartMarker
+from murmura.node.stored.run.begun import StartMarker
 from murmura.protocols.ids import RunID
 from murmura.swarm.mode import Progress
 from testkit.fakes.directory import MemoryDht

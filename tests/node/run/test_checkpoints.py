@@ -15,8 +15,8 @@ import trio
 
 from murmura.node import exit_codes
 from murmura.node.errors import LostError
-from murmura.node.host.config import load
-from murmura.node.run.checkpoints import Checkpoints
+from murmura.node.machine.host.config import load
+from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.swarm.hosting.errors import ClosedError
 from murmura.swarm.state import checkpoint_tensors
 from murmura.swarm.state.abandoned import Abandoned, abandoned_checkpoints, scan_abandoned
@@ -206,7 +206,7 @@ def test_one_part_that_cannot_be_tidied_away_keeps_no_other_from_being_written(
     def fail(*_: Any, **__: Any) -> Any:
         raise ZeroDivisionError
 
-    monkeypatch.setattr("murmura.node.run.checkpoint_files.expired", fail)
+    monkeypatch.setattr("murmura.node.stored.checkpoints.files.expired", fail)
     checkpoints = leave_with(tmp_path, [part(1), dataclasses.replace(part(2), name="stage/2")])
     assert checkpoints.status()["count"] == 2
     checkpoints.require_written()
@@ -275,7 +275,9 @@ def test_abandoning_does_not_raise_when_the_directory_cannot_be_listed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def body(checkpoints: Checkpoints, offered: Offered) -> None:
-        monkeypatch.setattr("murmura.node.run.abandoned_work.scan_abandoned", disk_is_full)
+        monkeypatch.setattr(
+            "murmura.node.stored.checkpoints.abandoned_work.scan_abandoned", disk_is_full
+        )
         item = await checkpoints.abandon(part(5), COMPUTE, steps=3)
         assert item.checkpoint is not None
         assert checkpoints.abandoned == [item]

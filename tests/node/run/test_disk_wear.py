@@ -7,8 +7,8 @@ import pytest
 import torch
 import trio
 
-from murmura.node.host.config import load
-from murmura.node.run.checkpoints import Checkpoints
+from murmura.node.machine.host.config import load
+from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.swarm.state import checkpoint_tensors
 from murmura.swarm.state.part import Part, PartFacts
 from testkit.node.run.checkpointing import COMPUTE, RUN

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from murmura.node.errors import ConfigError
-from murmura.node.run.file import check_data, run_from_plain
+from murmura.node.stored.run_file.reading import check_data, run_from_plain
 from murmura.protocols.run import run_from_canonical_bytes_untrusted
 from murmura.swarm.data.legacy.documents import read_documents
 

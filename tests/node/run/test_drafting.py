@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from murmura.node.amendments.drafting import Drafter, NewLength, Request
-from murmura.node.amendments.store import Store
 from murmura.node.errors import ConfigError, NodeError
+from murmura.node.stored.amendments.drafting import Drafter, NewLength, Request
+from murmura.node.stored.amendments.store import Store
 from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.amendments.standing import Standing
 from murmura.protocols.run import StartSpec, run_from_plain

@@ -9,8 +9,9 @@ from typing import Final
 import pytest
 
 from murmura.node.errors import ConfigError
-from murmura.node.host.config import load
-from murmura.node.run.file import (
+from murmura.node.machine.host.config import load
+from murmura.node.stored.run.membership import resolve
+from murmura.node.stored.run_file.reading import (
     FILE_BYTES_MAX,
     check_data,
     check_node_options,
@@ -20,7 +21,6 @@ from murmura.node.run.file import (
     read_run_file,
     warnings_about,
 )
-from murmura.node.run.membership import resolve
 from murmura.protocols.invite import Invite
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import AdamWSpec, SgdSpec, run_from_canonical_bytes_untrusted

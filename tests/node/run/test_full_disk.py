@@ -12,16 +12,16 @@ import pytest
 import torch
 import trio
 
-from murmura.node.amendments.spreading.service import Amendments
-from murmura.node.amendments.store import Store
-from murmura.node.cli.commands.new import run_file_for
+from murmura.node.commands.cli.commands.new import run_file_for
+from murmura.node.daemon.amendments.service import Amendments
+from murmura.node.daemon.training.restart import wait_until_stored
 from murmura.node.errors import LostError, NodeError
-from murmura.node.host.config import NodeConfig
-from murmura.node.host.files import write_atomically
-from murmura.node.run.checkpoints import Checkpoints
-from murmura.node.run.room import Room
-from murmura.node.security.banning import Banning
-from murmura.node.training.restart import wait_until_stored
+from murmura.node.machine.banning import Banning
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.machine.host.files import write_atomically
+from murmura.node.stored.amendments.store import Store
+from murmura.node.stored.checkpoints.room import Room
+from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.validation import Validation
 from murmura.swarm.data.errors import DataError

@@ -4,7 +4,7 @@ import tomllib
 
 import pytest
 
-from murmura.node.run.file import run_from_plain, warnings_about
+from murmura.node.stored.run_file.reading import run_from_plain, warnings_about
 from murmura.protocols.run import run_from_canonical_bytes_untrusted
 
 TEXT = {"kind": "text", "pattern": "text.txt", "sha256": "0" * 64}

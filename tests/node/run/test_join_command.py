@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from murmura.node.assembly import daemon
-from murmura.node.cli.commands import run as run_command
-from murmura.node.host.systemd import Supervisor
-from murmura.node.monitoring.terminal import checkpoint_line
-from murmura.node.run.join_command import JoinCommand, join_command
+from murmura.node.commands.cli.commands import run as run_command
+from murmura.node.daemon.assembly import daemon
+from murmura.node.daemon.monitoring.terminal import checkpoint_line
+from murmura.node.machine.host.systemd import Supervisor
+from murmura.node.stored.run.join_command import JoinCommand, join_command
 from murmura.protocols.run import ExamplesSpec, OwnDataSpec
 from testkit.node.collective_runs import finished, play, train, until
 from testkit.node.nodes import RUN_TOML, World, make_startup

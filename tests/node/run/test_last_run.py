@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from murmura.node.errors import ConfigError
-from murmura.node.host.config import load
-from murmura.node.run.file import options_of, read_run_file
-from murmura.node.run.last_flags import restored_flags
-from murmura.node.run.last_run import with_last_run
+from murmura.node.machine.host.config import load
+from murmura.node.stored.run.last_flags import restored_flags
+from murmura.node.stored.run.last_run import with_last_run
+from murmura.node.stored.run_file.reading import options_of, read_run_file
 from testkit.fakes.signer import SeededSigner
 from testkit.node.nodes import RUN_TOML
 from tests.node.run.starts import FAR, run_file, settings, start

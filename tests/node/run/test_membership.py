@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from murmura.node.errors import ConfigError, PermissionRefusedError
-from murmura.node.run.membership import REMEMBERED_MAX, Membership, way_to, with_members
+from murmura.node.stored.run.membership import REMEMBERED_MAX, Membership, way_to, with_members
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.invite import Invite, invite_from_text
 from testkit.fakes.signer import SeededSigner
@@ -161,7 +161,7 @@ def test_a_full_disk_costs_only_the_memory(
     def full(path: Path, data: bytes) -> None:
         raise PermissionRefusedError(f"cannot write {path}: No space left on device")
 
-    monkeypatch.setattr("murmura.node.run.membership.write_atomically", full)
+    monkeypatch.setattr("murmura.node.stored.run.membership.write_atomically", full)
     found.remember(FAR)
     assert found.targets(SeededSigner(2).peer_id) == [FAR]
     assert found.learn(found.spec.canonical_bytes()) == found.spec

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 import murmura
 from murmura.moe.model import build_local
-from murmura.node.cli.commands.generate import command
+from murmura.node.commands.cli.commands.generate import command
 from murmura.node.errors import ConfigError
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, MlpSpec

@@ -1,6 +1,6 @@
 """Which relay a start uses."""
 
-from murmura.node.run.relay_pass import resolve_pass
+from murmura.node.stored.run.relay_pass import resolve_pass
 from murmura.protocols.invite import Invite
 from testkit.protocols.relays import ONE, OTHER, TOKEN
 

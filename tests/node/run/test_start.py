@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from murmura.node.errors import ConfigError
-from murmura.node.run.start import start_lines
+from murmura.node.stored.run.start import start_lines
 from murmura.protocols.run import ByteTransformerSpec
 from testkit.swarm.pipeline.stage.starts import new_run, old_run, write_old
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.doctor.checks import examine
+from murmura.node.commands.doctor.checks import examine
 from murmura.node.errors import (
     BusyError,
     ConfigError,
@@ -20,11 +20,11 @@ from murmura.node.errors import (
     PermissionRefusedError,
     file_error,
 )
-from murmura.node.host.config import load
-from murmura.node.host.files import write_atomically
-from murmura.node.host.identity import Identity
-from murmura.node.host.toml_file import read_toml_file
-from murmura.node.run.file import read_run_file
+from murmura.node.machine.host.config import load
+from murmura.node.machine.host.files import write_atomically
+from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.host.toml_file import read_toml_file
+from murmura.node.stored.run_file.reading import read_run_file
 from testkit.node.nodes import RUN_TOML
 
 SETTINGS = 'log_level = "debug"\nnice = 3\n'

@@ -15,10 +15,10 @@ import torch
 from torch import Tensor, nn
 
 import murmura
+from murmura.node.commands.script.attach import attach
+from murmura.node.commands.script.join import Swarm
+from murmura.node.commands.script.optimizer import Strategy
 from murmura.node.errors import ConfigError, NodeError
-from murmura.node.script.attach import attach
-from murmura.node.script.join import Swarm
-from murmura.node.script.optimizer import Strategy
 from murmura.protocols.divergence import Divergence
 from murmura.protocols.run import run_from_canonical_bytes_untrusted
 from testkit.node.script.attaching import (

@@ -14,7 +14,7 @@ from safetensors.torch import save_model
 from torch import nn
 
 import murmura
-from murmura.node.script.join import Swarm
+from murmura.node.commands.script.join import Swarm
 from murmura.protocols.fingerprint import PAGE_ENTRIES, Page, bounded, differences, digest_of
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import decode, encode

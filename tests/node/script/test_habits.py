@@ -9,10 +9,10 @@ import pytest
 import torch
 from torch import nn
 
+from murmura.node.commands.script.attach import attach
+from murmura.node.commands.script.join import Swarm
+from murmura.node.commands.script.progress import ProgressLine
 from murmura.node.errors import NodeError
-from murmura.node.script.attach import attach
-from murmura.node.script.join import Swarm
-from murmura.node.script.progress import ProgressLine
 from murmura.swarm.script.thread import GroupStatus
 from testkit.node.script.attaching import TOGETHER, alone, make_model, run_of, train
 from testkit.node.script.scripts import play

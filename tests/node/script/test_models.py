@@ -14,11 +14,11 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 import murmura
+from murmura.node.commands.script.attach import attach
+from murmura.node.commands.script.attachable import Trained, innermost, trained_by
+from murmura.node.commands.script.join import Swarm
+from murmura.node.commands.script.optimizer import attached_run
 from murmura.node.errors import ConfigError
-from murmura.node.script.attach import attach
-from murmura.node.script.attachable import Trained, innermost, trained_by
-from murmura.node.script.join import Swarm
-from murmura.node.script.optimizer import attached_run
 from murmura.swarm.script.identity import difference
 from testkit.node.script.scripts import play
 

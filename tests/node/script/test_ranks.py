@@ -7,7 +7,7 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.testing._internal.distributed.fake_pg import FakeStore
 
 import murmura
-from murmura.node.script.ranks import check_single_rank, shared_group
+from murmura.node.commands.script.ranks import check_single_rank, shared_group
 from testkit.node.script.attaching import alone, make_model
 
 REFUSED = "trained by 2 ranks with DDP"

@@ -14,11 +14,11 @@ from torch.optim import lr_scheduler as lr
 from torch.utils.data import DataLoader, DistributedSampler
 
 import murmura
+from murmura.node.commands.script.data_order import reseed
+from murmura.node.commands.script.join import Swarm
+from murmura.node.commands.script.optimizer import with_shared_budget
+from murmura.node.commands.script.schedule import SeekableSchedule, is_step_based
 from murmura.node.errors import ConfigError
-from murmura.node.script.data_order import reseed
-from murmura.node.script.join import Swarm
-from murmura.node.script.optimizer import with_shared_budget
-from murmura.node.script.schedule import SeekableSchedule, is_step_based
 from testkit.node.script.attaching import STEPS, TOGETHER, make_model, run_of, train
 from testkit.node.script.scripts import play
 

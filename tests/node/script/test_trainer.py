@@ -12,7 +12,7 @@ import torch
 from torch import Tensor, nn
 
 import murmura
-from murmura.node.script.join import Swarm
+from murmura.node.commands.script.join import Swarm
 from testkit.node.script.attaching import TOGETHER, run_of
 from testkit.node.script.scripts import play
 

@@ -7,9 +7,9 @@ import pytest
 import torch
 
 import murmura
+from murmura.node.commands.script.attachable import trained_by
+from murmura.node.commands.script.optimizer import attached_run
 from murmura.node.errors import ConfigError
-from murmura.node.script.attachable import trained_by
-from murmura.node.script.optimizer import attached_run
 from testkit.node.script.attaching import TOGETHER, make_model, run_of, train
 from testkit.node.script.scripts import play
 

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 import trio
 
-from murmura.node.control.handlers.commands import command_table
+from murmura.node.daemon.handlers.commands import command_table
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.daemon.security.allowlist import FILE, Allowlist
 from murmura.node.errors import ControlError
-from murmura.node.host.identity import Identity
-from murmura.node.participation.participation import Participation
-from murmura.node.security.allowlist import FILE, Allowlist
+from murmura.node.machine.host.identity import Identity
 from murmura.protocols.allowlist import Introduction, new_list
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from murmura.node.control.handlers.commands import command_table
+from murmura.node.daemon.handlers.commands import command_table
 from murmura.node.errors import ControlError
-from murmura.node.security.banning import FILE, Banning
+from murmura.node.machine.banning import FILE, Banning
 from murmura.swarm.calls import CALL_FAILURES
 from testkit import virtual_time
 from testkit.fakes.host import MemoryNetwork

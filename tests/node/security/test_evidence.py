@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from murmura.node.monitoring.status import unhealthy_reasons
-from murmura.node.security import evidence
-from murmura.node.training.building import evidence_of
+from murmura.node.daemon.monitoring.status import unhealthy_reasons
+from murmura.node.daemon.security import evidence
+from murmura.node.daemon.training.building import evidence_of
 from murmura.protocols import bans
 from murmura.protocols.verification.evidence import Contradiction, encode_evidence
 from murmura.protocols.verification.statements import digest, sign

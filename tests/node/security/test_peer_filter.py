@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from murmura.node.security.peer_filter import FilteredDirectory, FilteredHost
+from murmura.node.machine.peer_filter import FilteredDirectory, FilteredHost
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord, Host, PeerUnreachableError, StreamClosedError
 from testkit.fakes.directory import MemoryDht

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import trio
 
-from murmura.node.participation.participation import Participation
-from murmura.node.security.evidence import EvidenceService
-from murmura.node.training.building import evidence_of
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.daemon.security.evidence import EvidenceService
+from murmura.node.daemon.training.building import evidence_of
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.evidence import Contradiction, encode_evidence
 from murmura.protocols.verification.statements import digest, sign

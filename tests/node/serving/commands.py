@@ -4,7 +4,7 @@ import pytest
 import torch
 from click.testing import CliRunner
 
-from murmura.node.cli.entry import murmura
+from murmura.node.commands.cli.entry import murmura
 
 
 @pytest.fixture

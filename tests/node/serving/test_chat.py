@@ -5,9 +5,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from murmura.node.cli.commands.chat import _typed_lines
+from murmura.node.commands.cli.commands.chat import _typed_lines
+from murmura.node.commands.cli.conversation import Conversation
 from murmura.node.errors import ConfigError, NotRunningError
-from murmura.node.serving.conversation import Conversation
 from murmura.protocols.shown import shown_lines
 from murmura.swarm.data.examples.example import Message
 from murmura.swarm.export.writing import describe, save_model
@@ -49,7 +49,8 @@ def test_a_conversation_with_an_export_equals_transformers(tmp_path, cli):
 def script(monkeypatch):
     script = Scripted()
     monkeypatch.setattr(
-        "murmura.node.serving.source.open_source", lambda *_, **__: Source(script.model, "a", "b")
+        "murmura.node.commands.results.source.open_source",
+        lambda *_, **__: Source(script.model, "a", "b"),
     )
     return script
 

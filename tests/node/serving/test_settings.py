@@ -3,8 +3,8 @@
 import pytest
 import torch
 
-from murmura.node.serving.choices import choices_of
-from murmura.node.serving.requests import chat_request, text_request
+from murmura.node.http.completions.choices import choices_of
+from murmura.node.http.completions.requests import chat_request, text_request
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.huggingface.language_model import CachedSession, sampling_of

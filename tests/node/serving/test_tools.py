@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from murmura.node.serving.conversation import Conversation
+from murmura.node.commands.cli.conversation import Conversation
 from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.inference.sampling import Sampling
 from testkit.node.serving.server import opened, served

@@ -7,12 +7,12 @@ import sys
 import pytest
 from rich.console import Console
 
-from murmura.node.cli.render import status_lines
-from murmura.node.cli.watch import Watched
+from murmura.node.commands.cli.render import status_lines
+from murmura.node.commands.cli.watch import Watched
+from murmura.node.daemon.monitoring.presence import for_members
+from murmura.node.daemon.monitoring.terminal import progress_line
 from murmura.node.http.redaction import redacted
-from murmura.node.monitoring.presence import for_members
-from murmura.node.monitoring.terminal import progress_line
-from murmura.node.status_view.view import view_of
+from murmura.node.stored.status_view.view import view_of
 from murmura.protocols.presence import PROBLEM_MAX
 from tests.node.cli.samples import (
     NOTICES,
@@ -111,7 +111,7 @@ def test_the_validation_loss_has_its_step_if_the_curves_are_known():
 
 
 def test_the_view_needs_neither_the_daemon_nor_a_display():
-    package = "murmura.node.status_view"
+    package = "murmura.node.stored.status_view"
     program = f"import sys, {package}.view, {package}.remote; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert not {"torch", "trio", "rich", "click"} & set(loaded)

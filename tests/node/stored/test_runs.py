@@ -8,16 +8,16 @@ import trio
 from trio.testing import MockClock
 
 from murmura.node import exit_codes
-from murmura.node.assembly.daemon import _confirm_join_by_training, _make_last_run
-from murmura.node.assembly.startup import prepared
-from murmura.node.cli.entry import run as cli
-from murmura.node.cli.named_run import with_named_run
+from murmura.node.commands.cli.entry import run as cli
+from murmura.node.commands.cli.named_run import with_named_run
+from murmura.node.daemon.assembly.daemon import _confirm_join_by_training, _make_last_run
+from murmura.node.daemon.assembly.startup import prepared
 from murmura.node.errors import NodeError
-from murmura.node.host.config import load
-from murmura.node.run.in_use import mark_restart
-from murmura.node.run.last_run import last_run_of
-from murmura.node.run.membership import resolve
+from murmura.node.machine.host.config import load
 from murmura.node.stored.catalogue import find_run, handle_of
+from murmura.node.stored.run.in_use import mark_restart
+from murmura.node.stored.run.last_run import last_run_of
+from murmura.node.stored.run.membership import resolve
 from testkit.node.nodes import RUN_TOML
 from tests.node.run.starts import FAR, run_file, settings, start
 
@@ -120,7 +120,7 @@ def test_an_unanswered_join_to_a_stored_run_counts_only_if_it_trains(home, steps
 def test_export_warns_if_its_path_is_the_name_of_another_run(home, capsys, monkeypatch, words):
     store(home, "poems")
     store(home, "letters")
-    monkeypatch.setattr("murmura.node.cli.commands.export.export_result", lambda *_: {})
+    monkeypatch.setattr("murmura.node.commands.cli.commands.export.export_result", lambda *_: {})
     assert cli(["export", "--state-dir", str(home / "state"), *words.split()]) == exit_codes.OK
     assert ("model of the run letters" in capsys.readouterr().err) == (words == "poems")
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from murmura.node.cli.entry import run as cli
+from murmura.node.commands.cli.entry import run as cli
 from murmura.node.stored.runs import stored_runs
 from murmura.swarm.state.checkpoint import verify
 from murmura.swarm.state.start import checkpoints_for, whole_here, whole_starts

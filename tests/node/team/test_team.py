@@ -7,21 +7,21 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from murmura.node.amendments.store import Store
-from murmura.node.assembly.parts import assemble
-from murmura.node.assembly.public import serve_public
-from murmura.node.assembly.startup import prepared
+from murmura.node.daemon.assembly.parts import assemble
+from murmura.node.daemon.assembly.public import serve_public
+from murmura.node.daemon.assembly.startup import prepared
+from murmura.node.daemon.team.service import TeamService
 from murmura.node.errors import ConfigError
-from murmura.node.host.config import NodeConfig, load
-from murmura.node.lifecycle.state import NodeLifecycle
+from murmura.node.machine.host.config import NodeConfig, load
+from murmura.node.machine.lifecycle.state import NodeLifecycle
 from murmura.node.machine.network import Network
-from murmura.node.reachability.punching import Punching
-from murmura.node.run.last_run import keep_last_run, with_stored_run
-from murmura.node.team import queueing
-from murmura.node.team.entering import with_team_run
-from murmura.node.team.queueing import Queue
-from murmura.node.team.spreading.service import TeamService
-from murmura.node.team.store import RunSettings, Teams
+from murmura.node.machine.reachability.punching import Punching
+from murmura.node.stored.amendments.store import Store
+from murmura.node.stored.run.last_run import keep_last_run, with_stored_run
+from murmura.node.stored.team import queueing
+from murmura.node.stored.team.entering import with_team_run
+from murmura.node.stored.team.queueing import Queue
+from murmura.node.stored.team.store import RunSettings, Teams
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.invite import invite_from_text
 from testkit.node.nodes import invite_of, open_world

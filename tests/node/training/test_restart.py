@@ -5,11 +5,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from murmura.node.assembly.daemon import serve
+from murmura.node.daemon.assembly.daemon import serve
+from murmura.node.daemon.monitoring.status import unhealthy_reasons
+from murmura.node.daemon.training.building import build_services
 from murmura.node.errors import LostError
-from murmura.node.lifecycle import pausing
-from murmura.node.monitoring.status import unhealthy_reasons
-from murmura.node.training.building import build_services
+from murmura.node.machine.lifecycle import pausing
 from testkit import virtual_time
 from testkit.node.nodes import make_startup
 from testkit.node.run.checkpointing import eventually
@@ -107,7 +107,7 @@ def test_a_node_that_was_loading_does_not_train_while_it_waits(tmp_path, monkeyp
         loading.set()
         await loaded.wait()
 
-    monkeypatch.setattr("murmura.node.files.run_files.RunFiles.fetch", fetch)
+    monkeypatch.setattr("murmura.node.daemon.files.run_files.RunFiles.fetch", fetch)
 
     async def script(node, full):
         await loading.wait()

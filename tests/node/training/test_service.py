@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 import trio
 
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.daemon.training.building import build_services
+from murmura.node.daemon.training.service import TrainingService
 from murmura.node.errors import ConfigError, NodeError
-from murmura.node.participation.participation import Participation
-from murmura.node.training.building import build_services
-from murmura.node.training.service import TrainingService
 from testkit import virtual_time
 from testkit.node.nodes import invite_of, open_world
 from testkit.node.runs import write_right_run

@@ -6,14 +6,14 @@ import plistlib
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.assembly.startup import prepared
-from murmura.node.cli.entry import run
+from murmura.node.commands.cli.entry import run
+from murmura.node.commands.user_service.definitions import launchd_agent, systemd_unit
+from murmura.node.commands.user_service.installing import settings_file
+from murmura.node.commands.user_service.managers import service_manager
+from murmura.node.daemon.assembly.startup import prepared
 from murmura.node.errors import ConfigError
-from murmura.node.host.config import load
-from murmura.node.host.files import exclusive
-from murmura.node.user_service.definitions import launchd_agent, systemd_unit
-from murmura.node.user_service.installing import settings_file
-from murmura.node.user_service.managers import service_manager
+from murmura.node.machine.host.config import load
+from murmura.node.machine.host.files import exclusive
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.invite import Invite
 from testkit.node.processes import REPOSITORY, write_run_file

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from murmura.node.create.choices import Choices
-from murmura.node.create.drafting import draft_run
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.drafting import draft_run
 from murmura.protocols.collective.length import length_advice
 from murmura.protocols.collective.plan import Report, member_name
 from murmura.protocols.collective.planner import first_plan, next_plan

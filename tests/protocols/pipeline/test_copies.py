@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from murmura.node.host.identity import verify_signature
+from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.core import Received
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID

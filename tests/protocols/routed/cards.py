@@ -1,6 +1,6 @@
 """Members of a routed run, and their cards."""
 
-from murmura.node.host.identity import verify_signature
+from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.ids import RunID
 from murmura.protocols.routed.card import Card
 from murmura.protocols.routed.catalog import Catalog

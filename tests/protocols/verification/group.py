@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from murmura.node.host.identity import verify_signature
+from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.core import Blame, Received, Send, Tick
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.verification.audit import Audit

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from murmura.node.host.identity import verify_signature
+from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.verification.evidence import (

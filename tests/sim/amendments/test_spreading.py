@@ -3,7 +3,7 @@ from dataclasses import replace
 
 import pytest
 
-from murmura.node.host.identity import verify_signature as verify
+from murmura.node.machine.host.identity import verify_signature as verify
 from murmura.protocols.amendments.chain import Chain, Links, Rank
 from murmura.protocols.amendments.follower import (
     Adopt,

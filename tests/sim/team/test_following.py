@@ -3,8 +3,8 @@ from dataclasses import replace
 
 import pytest
 
-from murmura.node.host.identity import Identity
-from murmura.node.host.identity import verify_signature as verify
+from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.host.identity import verify_signature as verify
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.core import ContactsFound, Received, Send
 from murmura.protocols.invite import Invite

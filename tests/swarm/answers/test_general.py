@@ -1,8 +1,8 @@
 import math
 
-from murmura.node.evaluation.general import general_report
-from murmura.node.evaluation.report import report_lines
-from murmura.node.evaluation.scoring import Results, Selection
+from murmura.node.commands.evaluation.general import general_report
+from murmura.node.commands.evaluation.report import report_lines
+from murmura.node.commands.evaluation.scoring import Results, Selection
 from murmura.protocols.answers import GeneralScore
 from murmura.swarm.answers.general import is_known, sampled_general
 from murmura.swarm.answers.questions import Question

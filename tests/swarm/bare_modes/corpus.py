@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 from unittest import mock
 
-from murmura.node.cli.commands.new import run_file_for
+from murmura.node.commands.cli.commands.new import run_file_for
 from murmura.protocols.run import RunSpec, ShardsSpec, run_from_plain
 from murmura.swarm.data.shards.extraction import extract
 from murmura.swarm.state.files import replacing, write_all
@@ -48,8 +48,8 @@ def at_small_scale() -> Iterator[None]:
     with (
         mock.patch("murmura.swarm.collective.workloads.prefetch._MARGIN_TOKENS", 128),
         mock.patch("murmura.swarm.data.shards.store.extract", _extract_once),
-        mock.patch("murmura.node.files.shards.ComputeThread", _virtual_thread),
-        mock.patch("murmura.node.files.sharing.ComputeThread", _virtual_thread),
+        mock.patch("murmura.node.daemon.files.shards.ComputeThread", _virtual_thread),
+        mock.patch("murmura.node.daemon.files.sharing.ComputeThread", _virtual_thread),
     ):
         yield
 

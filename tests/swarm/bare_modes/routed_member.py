@@ -9,8 +9,8 @@ from typing import Any, Final, cast
 
 import trio
 
-from murmura.node.host.identity import verify_signature
-from murmura.node.run.checkpoints import Checkpoints
+from murmura.node.machine.host.identity import verify_signature
+from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import Hello

@@ -8,10 +8,10 @@ from typing import Any, Final, cast
 
 import trio
 
-from murmura.node.files.shards import ShardSupply
-from murmura.node.files.transfers import Transfers
-from murmura.node.run.membership import Membership
-from murmura.node.run.room import Room
+from murmura.node.daemon.files.shards import ShardSupply
+from murmura.node.daemon.files.transfers import Transfers
+from murmura.node.stored.checkpoints.room import Room
+from murmura.node.stored.run.membership import Membership
 from murmura.protocols.frames import Limits
 from murmura.protocols.ports import PeerUnreachableError
 from murmura.protocols.replies import Hello

@@ -16,13 +16,13 @@ from typing import Any, Final, cast
 
 import trio
 
-from murmura.node.amendments.store import Store
-from murmura.node.host.config import NodeConfig
-from murmura.node.host.identity import verify_signature
-from murmura.node.run.begun import StartMarker
-from murmura.node.run.checkpoints import Checkpoints
-from murmura.node.run.membership import Membership
-from murmura.node.training.phase_start import begins_phase
+from murmura.node.daemon.training.phase_start import begins_phase
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.machine.host.identity import verify_signature
+from murmura.node.stored.amendments.store import Store
+from murmura.node.stored.checkpoints.service import Checkpoints
+from murmura.node.stored.run.begun import StartMarker
+from murmura.node.stored.run.membership import Membership
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.records import Statement
 from murmura.protocols.replies import Hello

@@ -11,8 +11,8 @@ import trio
 from click.testing import CliRunner
 from safetensors.torch import load_file
 
-from murmura.node.amendments.weights import capture
-from murmura.node.cli.commands import checkpoints
+from murmura.node.commands.cli.commands import checkpoints
+from murmura.node.stored.amendments.weights import capture
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.collective.settings import CollectiveSpec

@@ -2,7 +2,7 @@
 
 import pytest
 
-from murmura.node.participation.curves import Curves
+from murmura.node.daemon.participation.curves import Curves
 from murmura.protocols.collective.recipe import Cost
 from murmura.swarm.collective.workloads.throughput import Throughput
 from murmura.swarm.learner.throughput import RecentBatches

@@ -5,8 +5,8 @@ from types import MappingProxyType
 import pytest
 import torch
 
-from murmura.node.export.destination import guard_for
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.exports.destination import guard_for
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.export_guard import LesserModelError
 from murmura.swarm.export.identity import model_hash
 from murmura.swarm.export.stored_model import StoredModel

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 import torch
 
-from murmura.node.history.model_card import write_credits
-from murmura.node.run.model import open_model
-from murmura.node.run.snapshot import snapshot_path
+from murmura.node.commands.results.model_file import open_model
+from murmura.node.stored.history.model_card import write_credits
+from murmura.node.stored.run.snapshot import snapshot_path
 from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.huggingface.network import WHOLE, build
 from testkit.swarm.data.corpus.runs import faq, new, write_rows

@@ -8,7 +8,7 @@ import torch
 from safetensors.torch import save_file
 
 from murmura.node.errors import NodeError
-from murmura.node.export.checkpoints import write_model
+from murmura.node.stored.exports.checkpoints import write_model
 from murmura.protocols.run import ByteTransformerSpec
 from murmura.swarm.export.single_file import ExportError, load_model, sample
 from murmura.swarm.export.stored_model import StoredModel

@@ -12,7 +12,7 @@ from typing import Any
 import trio
 from torch import Tensor
 
-from murmura.node.host.identity import verify_signature
+from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.frames import Limits
 from murmura.protocols.gossip.messages import (
     Push,

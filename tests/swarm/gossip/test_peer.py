@@ -9,7 +9,7 @@ import pytest
 import torch
 import trio
 
-from murmura.node.host.identity import verify_signature
+from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.gossip.messages import (
     Leaving,
     ModelOffer,

@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 import torch
 
-from murmura.node.create.choices import Choices
-from murmura.node.create.run_file import create_run_file
-from murmura.node.run.file import read_run_file
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.run_file import create_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.swarm.gossip.arithmetic import average_, moments
 from murmura.swarm.gossip.models import Models, Received

@@ -15,7 +15,7 @@ import torch
 import trio
 from torch import Tensor
 
-from murmura.node.host.identity import verify_signature
+from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.run import (
     RunSpec,
     StartSpec,

@@ -19,7 +19,7 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch):
     clock = Clock()
-    for module in ("swarm.hub.client", "node.lifecycle.hub_limits"):
+    for module in ("swarm.hub.client", "node.machine.lifecycle.hub_limits"):
         monkeypatch.setattr(f"murmura.{module}.time", clock)
     return clock
 

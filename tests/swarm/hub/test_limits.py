@@ -6,12 +6,12 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from murmura.node.cli.entry import run as cli
-from murmura.node.files.sharing import shard_exchange
-from murmura.node.host.clock import unix_s
-from murmura.node.host.config import NodeConfig
-from murmura.node.lifecycle.allowance import Allowance
-from murmura.node.lifecycle.hub_limits import node_client, startup_meter
+from murmura.node.commands.cli.entry import run as cli
+from murmura.node.daemon.files.sharing import shard_exchange
+from murmura.node.machine.host.clock import unix_s
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.machine.lifecycle.allowance import Allowance
+from murmura.node.machine.lifecycle.hub_limits import node_client, startup_meter
 from murmura.protocols.errors import DataError
 from murmura.protocols.run import ShardsSpec
 from murmura.protocols.run.files import NamedFile

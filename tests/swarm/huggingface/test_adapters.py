@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import torch
 
-from murmura.node.history.model_card import write_credits
+from murmura.node.stored.history.model_card import write_credits
 from murmura.protocols.run import HuggingFaceSpec, OptimizerSpec
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.data.errors import DataError

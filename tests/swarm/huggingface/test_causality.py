@@ -1,8 +1,8 @@
 import pytest
 import transformers
 
-from murmura.node.create.choices import Choices
-from murmura.node.create.model_folder import ModelFolder
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.model_folder import ModelFolder
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.causality import check_causal
 from testkit.swarm.huggingface.families import write_tokenizer

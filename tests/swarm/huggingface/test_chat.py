@@ -10,7 +10,7 @@ import pytest
 import torch
 import torch.nn.functional as F
 
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.run import ChatsSpec, RunSpec
 from murmura.swarm.data.legacy.chats import ANSWER, ANSWER_END, conversation_in, marked_text
 from murmura.swarm.export.writing import save_model

@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from murmura.node.evaluation import models
+from murmura.node.commands.evaluation import models
 from murmura.swarm.answers.asking import ask_together
 from murmura.swarm.answers.questions import Question
 from murmura.swarm.export.writing import describe, save_model

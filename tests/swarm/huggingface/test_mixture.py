@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import torch
 
-from murmura.node.create.architecture import llama_of_size
+from murmura.node.commands.create.architecture import llama_of_size
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.huggingface.mixture import Balance

@@ -3,7 +3,7 @@
 import pytest
 
 from murmura.node.errors import ConfigError
-from murmura.node.run.file import check_data
+from murmura.node.stored.run_file.reading import check_data
 from murmura.swarm.huggingface.opening import stage_outline
 from murmura.swarm.models.footprint import Activations, trained_parameters, whole
 from testkit.swarm.data.corpus.runs import faq, new, write_rows

@@ -9,7 +9,7 @@ import msgpack
 import pytest
 import torch
 
-from murmura.node.cli.entry import run as cli
+from murmura.node.commands.cli.entry import run as cli
 from murmura.protocols.amendments.amendment import Phase
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID

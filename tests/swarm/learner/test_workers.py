@@ -14,7 +14,7 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.hosting.errors import DeviceError, StepInterruptedError
 from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.learner.task import open_task

@@ -21,9 +21,9 @@ import psutil
 import pytest
 
 from murmura.node.errors import PermissionRefusedError
-from murmura.node.host.limits import raise_descriptor_limit
-from murmura.node.host.node_user import node_user
-from murmura.node.host.paths import temporary_root
+from murmura.node.machine.host.limits import raise_descriptor_limit
+from murmura.node.machine.host.node_user import node_user
+from murmura.node.machine.host.paths import temporary_root
 from murmura.swarm.system import calls, readings
 from testkit.node.processes import REPOSITORY
 from testkit.patience import PATIENCE_S
@@ -34,11 +34,11 @@ LINUX_ONLY = re.compile(
     r"""|os\.fsync|fdatasync|[gs]etres[ug]id|setpriority|sysconf\(|["']/(proc|sys)/"""
 )
 OF_LINUX_FEATURES = {
-    "node/cli/as_node_user.py": "`node_user` refuses other systems",
-    "node/host/mounts.py": "`node_user` refuses other systems",
-    "node/host/container.py": "cgroups, which may be absent",
-    "node/p2pd/launch.py": "a released script, which no node uses",
-    "node/lifecycle/notices.py": "a cloud's firmware, which may be absent",
+    "node/commands/cli/as_node_user.py": "`node_user` refuses other systems",
+    "node/machine/host/mounts.py": "`node_user` refuses other systems",
+    "node/machine/host/container.py": "cgroups, which may be absent",
+    "node/machine/p2pd/launch.py": "a released script, which no node uses",
+    "node/machine/lifecycle/notices.py": "a cloud's firmware, which may be absent",
 }
 
 

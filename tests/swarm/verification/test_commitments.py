@@ -12,7 +12,7 @@ import pytest
 import torch
 import trio
 
-from murmura.node.host.identity import verify_signature
+from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.averaging.events import FetchMean, StartExchange
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.ids import PeerID

@@ -8,8 +8,8 @@ import pytest
 import torch
 import trio
 
-from murmura.node.host.config import load
-from murmura.node.run.checkpoints import Checkpoints
+from murmura.node.machine.host.config import load
+from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote

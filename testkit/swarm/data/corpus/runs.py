@@ -4,7 +4,7 @@ import json
 import re
 import tomllib
 
-from murmura.node.cli.commands.new import run_file_for
+from murmura.node.commands.cli.commands.new import run_file_for
 from murmura.protocols.run import run_from_plain
 from testkit.swarm.huggingface.folders import make_folder
 

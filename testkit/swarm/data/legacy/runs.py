@@ -3,8 +3,8 @@
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.node.create.design import model_table, schedule_keys
-from murmura.node.create.draft import Draft
+from murmura.node.commands.create.design import model_table, schedule_keys
+from murmura.node.commands.create.draft import Draft
 from murmura.protocols.run import TurnsSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError

@@ -58,7 +58,7 @@ def write_tokenizer(folder):
 
 def new_run(corpus, tokenizer, **options):
     """Return the text of a run file, and the run."""
-    from murmura.node.cli.commands.new import run_file_for
+    from murmura.node.commands.cli.commands.new import run_file_for
 
     usual = {"size": 40_000, "context": 64}
     text = run_file_for(str(corpus), tokenizer=str(tokenizer), **usual | options)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 
-from murmura.node.demo.scenarios.pipeline.accounts import audit, counted_by, merge_journals
+from murmura.node.commands.demo.scenarios.pipeline.accounts import audit, counted_by, merge_journals
 from murmura.protocols.pipeline.view import Record
 from testkit.node.demo.pipeline.records import PEERS, Log, members
 

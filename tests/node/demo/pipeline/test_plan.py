@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from murmura.node.demo.scenarios.pipeline.figures import STEPS_MIN, TOKENS_MIN
-from murmura.node.demo.scenarios.pipeline.plan import STEPS, STEPS_TO_JOIN, Plan, make_plan
+from murmura.node.commands.demo.scenarios.pipeline.figures import STEPS_MIN, TOKENS_MIN
+from murmura.node.commands.demo.scenarios.pipeline.plan import STEPS, STEPS_TO_JOIN, Plan, make_plan
 from murmura.node.errors import NodeError
 from murmura.protocols.pipeline.settings import pipeline_of
 

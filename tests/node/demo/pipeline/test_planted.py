@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import torch
 
-from murmura.node.demo.scenarios.pipeline import planted
+from murmura.node.commands.demo.scenarios.pipeline import planted
 from murmura.swarm.pipeline.stage.model import HostedStage
 from testkit.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 

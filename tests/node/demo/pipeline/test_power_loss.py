@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from murmura.node.demo.scenarios.pipeline.power_loss import Figures, broken_bounds
+from murmura.node.commands.demo.scenarios.pipeline.power_loss import Figures, broken_bounds
 
 GOOD = Figures(
     steps=120,

@@ -7,11 +7,11 @@ import tomllib
 import pytest
 import torch
 
-from murmura.node.amendments.keys import default_key
-from murmura.node.cli.commands.new import run_file_for
-from murmura.node.create.kept import kept_run_file
+from murmura.node.commands.cli.commands.new import run_file_for
+from murmura.node.commands.create.kept import kept_run_file
 from murmura.node.errors import ConfigError
-from murmura.node.run.file import read_run_file
+from murmura.node.stored.amendments.keys import default_key
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.run import run_from_canonical_bytes_untrusted, run_from_plain
 from murmura.swarm.data.corpus.order import permutation
 from murmura.swarm.data.errors import DataError

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from murmura.node.amendments.drafting import Drafter, Request
-from murmura.node.amendments.store import Store
+from murmura.node.stored.amendments.drafting import Drafter, Request
+from murmura.node.stored.amendments.store import Store
 from murmura.protocols.run.security import SecuritySpec
 from murmura.swarm.kinds.opening import open_text
 from testkit.fakes.signer import SeededSigner

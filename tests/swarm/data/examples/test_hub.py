@@ -8,9 +8,9 @@ import pytest
 from werkzeug import Request, Response
 from werkzeug.serving import make_server
 
-from murmura.node.cli.commands.run import _own_copy
+from murmura.node.commands.cli.commands.run import _own_copy
 from murmura.node.errors import ConfigError
-from murmura.node.host.config import NodeConfig
+from murmura.node.machine.host.config import NodeConfig
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.hub import locate
 from murmura.swarm.huggingface.hub import download

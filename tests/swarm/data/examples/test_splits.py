@@ -2,8 +2,8 @@
 
 import pytest
 
-from murmura.node.cli.commands.new import run_file_for
-from murmura.node.run.file import read_run_file
+from murmura.node.commands.cli.commands.new import run_file_for
+from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.kinds.opening import text_mismatch
 from testkit.swarm.data.examples.helpers import CARD, QA, jsonl, read, write

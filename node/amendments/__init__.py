@@ -1,1 +1,0 @@
-"""Amendments on one node: owner keys, drafting and storage. `spreading` sends them to members."""

@@ -1,0 +1,336 @@
+"""`murmura amend`."""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final, Literal
+
+import click
+
+from murmura.node.commands.cli.chosen_node import ChosenNode
+from murmura.node.commands.cli.options import (
+    FiniteRange,
+    LargeCount,
+    PeerIdType,
+    json_option,
+    node_options,
+    print_json,
+    run_option,
+)
+from murmura.node.commands.create.hub import data_on_disk
+from murmura.node.errors import ConfigError, ControlError, NotRunningError, PermissionRefusedError
+from murmura.node.machine.control.client import open_control
+from murmura.node.machine.host.files import exclusive
+from murmura.node.machine.host.hints import complete_hints
+from murmura.node.machine.host.identity import Identity, verify_signature
+from murmura.node.machine.host.paths import Paths
+from murmura.node.modes import info_of
+from murmura.node.stored.amendments.drafting import Drafter, NewLength, Request
+from murmura.node.stored.amendments.keys import find_key
+from murmura.node.stored.amendments.store import Store
+from murmura.node.stored.amendments.weights import Daemon, Rewind
+from murmura.node.stored.members import known_members
+from murmura.node.stored.run.last_run import addressed_run
+from murmura.node.stored.run_file.file_places import with_model_folder
+from murmura.node.stored.run_file.reading import read_run_file
+from murmura.protocols.allowlist import ALLOWED_MAX
+from murmura.protocols.amendments.amendment import CONTINUE
+from murmura.protocols.amendments.chain import Chain, Signed
+from murmura.protocols.amendments.disks import Furthest
+from murmura.protocols.amendments.hold import permit_statement
+from murmura.protocols.amendments.standing import Standing, Survey
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import SchemaError, decode
+from murmura.protocols.shown import shown
+
+_SILENCE_S: Final = 60.0
+_PEER_OPTIONS: Final = ("allow", "disallow", "ban", "unban")
+_TRAINING_OPTIONS: Final = ("steps", "tokens", "passes", "lr", "data", "recut")
+
+
+class _Length(click.ParamType[NewLength]):
+    name = "[+]n"
+
+    def __init__(self, unit: Literal["steps", "tokens", "passes"]) -> None:
+        self._unit = unit
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> NewLength:
+        text = str(value).strip()
+        number = FiniteRange(0.0, 1e6, min_open=True) if self._unit == "passes" else LargeCount()
+        return NewLength(
+            number.convert(text.removeprefix("+"), param, ctx), self._unit, text.startswith("+")
+        )
+
+
+class _Rewind(click.ParamType[Rewind]):
+    name = "step|best"
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> Rewind:
+        text = str(value).strip().lower().replace(",", "")
+        if text == "best":
+            return "best"
+        if not text.isdecimal() or len(text) > 9:
+            self.fail("give a step from `murmura checkpoints list`, or best", param, ctx)
+        return int(text)
+
+
+@click.command()
+@click.option("--steps", type=_Length("steps"), help="New total length, or with + how much to add.")
+@click.option("--tokens", type=_Length("tokens"), help="Like --steps, in tokens, e.g. +10M.")
+@click.option("--passes", type=_Length("passes"), help="Like --steps, in passes over the data.")
+@click.option("--lr", type=FiniteRange(1e-12, 1e6), metavar="RATE", help="New peak learning rate.")
+@click.option(
+    "--data",
+    metavar="PATH",
+    help="Replace the data. To add text, name a directory with the old and the new.",
+)
+@click.option(
+    "--context",
+    type=click.IntRange(8, 1 << 20),
+    metavar="N",
+    help="With --data: new maximum sequence length.",
+)
+@click.option(
+    "--rewind", type=_Rewind(), metavar="STEP|best", help="Continue from an earlier checkpoint."
+)
+@click.option(
+    "--recut",
+    is_flag=True,
+    default=None,
+    help="Divide a pipeline's layers among the present members, by their speed and memory.",
+)
+@click.option(
+    "--stages",
+    type=click.IntRange(1, 1024),
+    metavar="N",
+    help="With --recut: the number of stages. [default: one per member, unless all have replicas]",
+)
+@click.option(
+    "--force",
+    is_flag=True,
+    default=None,
+    help="Restart a pipeline even if members have, or may have, stored a further step.",
+)
+@click.option(
+    "--allowlist/--no-allowlist",
+    default=None,
+    help="Restrict the run to its known members, or lift that.",
+)
+@click.option("--allow", multiple=True, metavar="PEER", help="Add a peer to the allowlist.")
+@click.option("--disallow", multiple=True, metavar="PEER", help="Remove a peer from the allowlist.")
+@click.option("--ban", multiple=True, metavar="PEER", help="Ban a peer on every node of the run.")
+@click.option("--unban", multiple=True, metavar="PEER", help="Lift a ban made with --ban.")
+@click.option(
+    "--owner", type=PeerIdType(), help="Hand the run over to this key; see `murmura owner`."
+)
+@click.option(
+    "--key",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Sign with this backup of the owner key.",
+)
+@json_option
+@run_option
+@node_options
+def command(
+    *,
+    key: Path | None,
+    as_json: bool,
+    node: ChosenNode,
+    **options: Any,
+) -> None:
+    """Change this node's run, whether it is running or finished. Without options, list the changes.
+
+    Only the run's owner can amend it. The invite, the weights and the members stay: each node
+    applies the change by itself, or when it is next online. See `murmura help amending`.
+    """
+    paths = node.paths()
+    store = _store_of(paths)
+    chain = store.newest()
+    paths = replace(paths, named_run=chain.original.run_id)  # the node may be joining another run
+    if given := {name: value for name, value in options.items() if value not in (None, ())}:
+        if os.geteuid() != store.folder.stat().st_uid:
+            raise PermissionRefusedError(f"run this command as the user who owns {paths.state_dir}")
+        signer = find_key(
+            chain.owner,
+            (paths.state_dir, ChosenNode(config_file=node.config_file).paths().state_dir),
+            key,
+        )
+        with ExitStack() as stack:
+            if (daemon := _daemon_of(paths)) is None:
+                stack.enter_context(exclusive(paths.lock))
+            me = Identity.load(paths.identity).peer_id
+            drafter = Drafter(
+                store=store,
+                chain=chain,
+                daemon=daemon,
+                me=me,
+                members=_members(store, daemon, given),
+                say=_say,
+                standings=_standings(chain, daemon, given),
+                furthest=_furthest(chain, daemon, given),
+                permit=signer.sign(permit_statement(chain, me)),
+            )
+            chain = _amend(drafter, _request(given, chain, daemon), signer)
+    _show(chain, as_json=as_json)
+
+
+def _daemon_of(paths: Paths) -> Daemon | None:
+    def call(method: str, **params: Any) -> Any:
+        with open_control(paths) as client:
+            return client.call_patiently(method, silence_s=_SILENCE_S, **params)
+
+    try:
+        call("version")
+    except NotRunningError:
+        return None
+    return call
+
+
+def _store_of(paths: Paths) -> Store:
+    run_id = addressed_run(paths)
+    if run_id is None:
+        raise ConfigError(f"there is no run in {paths.state_dir}", "`murmura run` starts one")
+    folder = paths.run_dir(run_id)
+    run = read_run_file(paths.kept_run(run_id))
+    if not run.security.owner_key:
+        raise ConfigError(
+            f"the run {run.name} has no owner key, so it cannot be amended",
+            "to continue from its weights in a new run, add the [start] table that `murmura checkpoints list` prints to a copy of its run file",
+        )
+    return Store(folder, with_model_folder(run, "", folder))
+
+
+def _request(given: dict[str, Any], chain: Chain, daemon: Daemon | None) -> Request:
+    lengths = [given.pop(unit) for unit in ("steps", "tokens", "passes") if unit in given]
+    if len(lengths) > 1:
+        raise click.UsageError("pass only one of --steps, --tokens and --passes")
+    if "context" in given and "data" not in given:
+        raise click.UsageError("--context requires --data")
+    if "stages" in given and "recut" not in given:
+        raise click.UsageError("--stages requires --recut")
+    if "recut" in given and given.keys() & {"rewind", "data", "ban", "disallow"}:
+        raise click.UsageError("apply --rewind, --data, --ban and --disallow before --recut")
+    if given.get("data"):
+        place = data_on_disk(given["data"], chain.run.data.subset, chain.run.data.train_split)
+        given["data"] = str(Path(place).expanduser().absolute())
+    for name in given.keys() & _PEER_OPTIONS:
+        ids = (daemon("resolve", peer=p)["peer_id"] if daemon else p for p in given[name])
+        given[name] = tuple(map(PeerIdType(), ids))
+    return Request(length=lengths[0] if lengths else None, **given)
+
+
+def _members(store: Store, daemon: Daemon | None, given: dict[str, Any]) -> frozenset[PeerID]:
+    """Return the peers with which a new allowlist starts."""
+    chain = store.newest()
+    if chain.access.allowlist is not None or not given.keys() & {"allowlist", "allow", "disallow"}:
+        return frozenset()
+    if daemon is None:
+        raise ConfigError(
+            "an allowlist starts with the current members", "start the node with `murmura run`"
+        )
+    if signer := chain.original.security.owner:
+        guests = (peer["peer_id"] for peer in daemon("guests")["guests"])
+        return frozenset(map(PeerID.from_text, (signer, *guests)))
+    connected = (PeerID.from_text(peer["peer_id"]) for peer in daemon("peers")["peers"])
+    banned = {PeerID.from_text(ban["peer_id"]) for ban in daemon("bans")["bans"]}
+    banned.update(chain.access.banned)
+    known = dict.fromkeys((*connected, *known_members(store.folder, chain.run.mode)))
+    members = [peer for peer in known if peer not in banned]
+    room = ALLOWED_MAX - 1 - len(given.get("allow", ()))
+    if len(members) > room:
+        _say(f"The allowlist has room for only {room} of the {len(members)} known members.")
+    return frozenset(members[:room])
+
+
+def _standings(chain: Chain, daemon: Daemon | None, given: dict[str, Any]) -> tuple[Standing, ...]:
+    """Ask where the members are, if training is to continue, or a pipeline is to discard steps."""
+    if "rewind" in given:
+        is_needed = bool(info_of(chain.run.mode).stages(chain.run))
+    else:
+        is_needed = bool(given.keys() & _TRAINING_OPTIONS) and chain.original.shares_steps
+    if daemon is None or not is_needed:
+        return ()
+    return decode(Survey, _ask(daemon, "survey")).standings
+
+
+def _furthest(chain: Chain, daemon: Daemon | None, given: dict[str, Any]) -> Furthest | None:
+    """Ask what the members have stored, if a pipeline may restart."""
+    may_restart = given.keys() & {*_TRAINING_OPTIONS, "rewind"}
+    if daemon is None or not (may_restart and info_of(chain.run.mode).stages(chain.run)):
+        return None
+    return decode(Furthest, _ask(daemon, "furthest"))
+
+
+def _ask(daemon: Daemon, method: str) -> Any:
+    try:
+        answer = daemon(method)
+    except ControlError as error:
+        if error.code != "unknown-method":
+            raise
+        raise ConfigError(
+            "the running node has an earlier release, which would discard progress",
+            "restart it with `murmura stop` and `murmura run`",
+        ) from error
+    return unpack_untrusted(bytes.fromhex(answer[method]))
+
+
+def _amend(drafter: Drafter, request: Request, key: Identity) -> Chain:
+    try:
+        amendment = drafter.draft(request)
+        if drafter.store.newest().rank != drafter.chain.rank:
+            raise ConfigError("another amendment has just arrived", "`murmura amend` shows it")
+        chain = drafter.chain.extended(Signed.of(amendment, key), verify_signature)
+    except (SchemaError, RemoteProtocolError) as error:
+        raise ConfigError(f"this amendment is not possible: {error}") from error
+    effects = info_of(chain.run.mode).access_effects
+    removed = list(effects(drafter.store.folder, drafter.chain.access, chain.access))
+    drafter.store.keep(chain)
+    for line in removed:
+        _say(line)
+    if drafter.daemon is None:
+        _say("The node is stopped. `murmura run` applies the amendment and passes it on.")
+    else:
+        drafter.daemon("amended")
+        _say("Keep this node online until another member has applied the amendment.")
+    if amendment.summary.startswith(CONTINUE):
+        _say("Members keep their state, and training continues from the furthest one.")
+    if request.data and not (drafter.store.folder / "key").exists():
+        _say(
+            "This run is public, so members get the new data only from a node with `murmura run --share-text`."
+        )
+    return chain
+
+
+def _show(chain: Chain, *, as_json: bool) -> None:
+    access = chain.access
+    report: dict[str, Any] = {
+        "owner": str(chain.owner),
+        "amendments": [entry.report() for entry in chain.entries],
+        "allowlist": None if access.allowlist is None else list(map(str, access.allowlist)),
+        "banned": list(map(str, access.banned)),
+    }
+    if as_json:
+        print_json({"schema_version": 1, **report})
+        return
+    click.echo(f"owner      {chain.owner}")
+    for key in ("allowlist", "banned"):
+        for peer in report[key] or ():
+            click.echo(f"{key:<10} {peer}")
+    for entry in report["amendments"]:
+        when = "" if entry["step"] is None else f" at step {entry['step']}"
+        click.echo(f"amendment {entry['number']}{when}: {shown(entry['summary'])}")
+    if not chain.entries:
+        click.echo("no amendments")
+
+
+def _say(line: str) -> None:
+    click.echo(complete_hints(line), err=True)

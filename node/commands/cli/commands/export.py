@@ -1,0 +1,243 @@
+"""`murmura export`."""
+
+from __future__ import annotations
+
+import functools
+import sys
+from pathlib import Path
+from typing import Any
+
+import click
+
+from murmura.node.commands.cli.chosen_node import ChosenNode
+from murmura.node.commands.cli.commands.checkpoints import (
+    also_option,
+    best_option,
+    dtype_option,
+    merged_option,
+    original_option,
+)
+from murmura.node.commands.cli.options import (
+    F,
+    for_named_run,
+    json_option,
+    node_options,
+    print_json,
+    print_note,
+    print_warnings,
+    run_option,
+)
+from murmura.node.commands.cli.render import start_table
+from murmura.node.commands.results.opening import export_result, open_result
+from murmura.node.errors import ControlError, NodeError
+from murmura.node.machine.host.paths import Paths
+from murmura.node.stored.catalogue import catalogue, handle_of
+from murmura.node.stored.exports.destination import exported_run
+from murmura.node.stored.exports.hub import Repository
+from murmura.node.stored.exports.options import LESSER_MODEL
+from murmura.node.stored.run.last_run import addressed_run
+from murmura.node.stored.run.snapshot import snapshot_path
+from murmura.protocols.shown import shown
+from murmura.swarm.export.result import Result
+from murmura.swarm.mode_info import Merge
+
+
+def _arguments(function: F) -> F:
+    """Add RUN and PATH. A single argument is PATH, or with --push, which writes no path, RUN."""
+
+    @click.argument("words", nargs=-1, metavar="[RUN] PATH")
+    @functools.wraps(function)
+    def wrapper(*, words: tuple[str, ...], run_name: str | None, **params: Any) -> Any:
+        names = list(words)
+        pushes = params["push"] is not None
+        if not (names or pushes):
+            raise click.UsageError("Missing argument 'PATH'.")
+        path = None if pushes else Path(names.pop())
+        names += [] if run_name is None else [run_name]
+        if len(names) > 1:
+            raise click.UsageError("pass at most one RUN, and either PATH or --push")
+        return function(path=path, run_name=names[0] if names else None, **params)
+
+    return wrapper  # type: ignore[return-value]
+
+
+@click.command()
+@_arguments
+@click.option(
+    "--push", metavar="REPO", help="Upload to this Hugging Face Hub repository, in place of PATH."
+)
+@click.option("--public", is_flag=True, help="With --push: use a public repository.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Replace the export of another run or a more complete one, or write a model that differs"
+    " from the recorded final one.",
+)
+@click.option(
+    "--checkpoint",
+    is_flag=True,
+    help="For moe runs: also store a complete checkpoint on this node, from which a new run can start.",
+)
+@click.option(
+    "--consensus",
+    is_flag=True,
+    help="For gossip runs: write the mean of this node's model and its neighbours' newest models.",
+)
+@click.option(
+    "--personal",
+    is_flag=True,
+    help="If members have their own data: adapt the shared model to yours first, on this machine."
+    " With routed experts: merge those that help on your data.",
+)
+@click.option(
+    "--expert", default="", metavar="NAME", help="For routed experts: write only this one."
+)
+@click.option(
+    "--merge-to",
+    type=click.IntRange(1),
+    metavar="N",
+    help="For routed experts: merge those with the nearest keys until N are left.",
+)
+@best_option
+@merged_option
+@original_option
+@dtype_option
+@also_option
+@json_option
+@run_option
+@node_options
+def command(
+    *,
+    path: Path | None,
+    push: str | None,
+    public: bool,
+    force: bool,
+    checkpoint: bool,
+    consensus: bool,
+    personal: bool,
+    expert: str,
+    merge_to: int | None,
+    best: bool,
+    merged: bool,
+    original: bool,
+    dtype: str | None,
+    folders: tuple[Path, ...],
+    as_json: bool,
+    node: ChosenNode,
+) -> None:
+    """Write the trained model of RUN, or of the last run, to PATH.
+
+    Murmura's own models become one safetensors file. A Hugging Face model becomes a directory for
+    `from_pretrained`, and LoRA adapters become a directory for `peft`. If PATH ends in .gguf, a
+    Llama or Qwen model becomes one file for llama.cpp, with any adapters merged, and a
+    .Modelfile for ollama. Routed experts become a directory with the adapters and key of each.
+
+    A running node gathers stages or experts from its peers. If it cannot, or is paused or stopped,
+    the model is read from this node's disk, and the command fails if parts are on other machines.
+    The model of a finished run is verified against its recorded hash.
+    """
+    if best and consensus:
+        raise click.UsageError("--best and --consensus cannot be combined")
+    merge: Merge = "original" if original else merged
+    flags = {
+        "checkpoint": checkpoint,
+        "consensus": consensus,
+        "personal": personal,
+        "expert": expert,
+        "merge-to": merge_to,
+        "merged": merge,
+        "best": best,
+        "dtype": dtype,
+    }
+    options = {name: value for name, value in flags.items() if value}
+    if sum(map(bool, (personal, expert, merge_to))) > 1:
+        raise click.UsageError("pass only one of --personal, --expert and --merge-to")
+    if public and push is None:
+        raise click.UsageError("--public requires --push")
+    settings = node.settings()
+    result = open_result(settings, print_note, folders)
+    try:
+        if path is None:
+            answer = _push(
+                result, options, Repository(str(push).strip(), public), settings.paths, force=force
+            )
+        else:
+            if not force:
+                _confirm_run(path, settings.paths)
+                _confirm_replacing(path, settings.paths)
+            answer = _export(result, path, options, force=force)
+    except NodeError as error:
+        error.reason = for_named_run(error.reason, settings.paths)
+        error.hint = for_named_run(error.hint, settings.paths)
+        raise
+    print_warnings(answer, settings.paths)
+    start = answer.pop("start", None)
+    if as_json:
+        print_json(answer if start is None else answer | {"start": start})
+    else:
+        facts = ", ".join(
+            _fact(key, value)
+            for key, value in answer.items()
+            if key not in ("schema_version", "path", "url") and not isinstance(value, dict | None)
+        )
+        click.echo(f"{path or answer['url']}: {facts}")
+        if start is not None:
+            click.echo(start_table(start))
+
+
+def _export(result: Result, path: Path, options: dict[str, Any], *, force: bool) -> dict[str, Any]:
+    """Even with `force`, the verified model comes first."""
+    try:
+        return export_result(result, path, options)
+    except ControlError as error:
+        if not (force and error.code == LESSER_MODEL):
+            raise
+    print_note("warning: writing a model that is not the run's final one, because of --force")
+    return export_result(result, path, options | {"force": True})
+
+
+def _push(
+    result: Result, options: dict[str, Any], repository: Repository, paths: Paths, *, force: bool
+) -> dict[str, Any]:
+    """Upload a fresh export, so that no file of the user's can be published with it."""
+    repository.check()
+    with snapshot_path(paths) as scratch:
+        path = scratch.with_name("model.safetensors")
+        facts = _export(result, path, options, force=force)
+        print_warnings(facts, paths)
+        message = f"Export step {facts['step']} of run {facts['run_id'][:8]}"
+        url = repository.push(path if path.is_dir() else path.parent, message)
+    return facts | {"path": None, "url": url}
+
+
+def _confirm_run(path: Path, paths: Paths) -> None:
+    """A single argument is PATH, even if it is also the name of another run."""
+    named = [entry.run_id for entry in catalogue(paths) if entry.is_called(str(path))]
+    if paths.named_run or not named or (last := addressed_run(paths)) is None or last in named:
+        return
+    print_note(
+        f"warning: this writes the model of the run {handle_of(paths, last)} to the path {path};"
+        f" for the run {handle_of(paths, named[0])}, use `murmura export RUN PATH`"
+    )
+    if sys.stdin.isatty() and sys.stderr.isatty():
+        click.confirm("Continue?", abort=True, err=True)
+
+
+def _confirm_replacing(path: Path, paths: Paths) -> None:
+    """Scripts that name no run have always replaced the file, so they only get a warning."""
+    other = exported_run(path)
+    if other is None or other == addressed_run(paths):
+        return
+    what = f"{path} has the model of another run, {handle_of(paths, other)}"
+    if sys.stdin.isatty() and sys.stderr.isatty():
+        click.confirm(f"{shown(what)}. Replace it?", abort=True, err=True)
+    elif paths.named_run:
+        raise NodeError(what, "choose another path, or add --force")
+    else:
+        print_note(f"warning: {what}, which this export replaces")
+
+
+def _fact(key: str, value: Any) -> str:
+    if isinstance(value, list):
+        return f"{key} {' '.join(map(str, value))}"
+    return f"{key} {value:.4g}" if key.endswith("loss") else f"{key} {value}"

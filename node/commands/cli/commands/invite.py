@@ -1,0 +1,61 @@
+"""`murmura invite`."""
+
+from __future__ import annotations
+
+import click
+
+from murmura.node.commands.cli.chosen_node import ChosenNode
+from murmura.node.commands.cli.options import json_option, node_options, print_json
+from murmura.node.commands.doctor.from_outside import only_at_home, what_to_do
+from murmura.protocols.addresses import host_of, is_public
+
+
+@click.command()
+@json_option
+@node_options
+def command(*, as_json: bool, node: ChosenNode) -> None:
+    """Print an invite to this node's run.
+
+    Anyone who has it can join with `murmura run --join INVITE`. If the run does not share its
+    data, they also pass their own copy; the complete command is printed on stderr.
+    """
+    with node.connect() as client:
+        answer = client.call("invite")
+    if as_json:
+        print_json(answer)
+        return
+    click.echo(answer["invite"])
+    if join := answer.get("command"):  # older daemons have none
+        # stderr may be a log, so a private run's key is not repeated there.
+        join = join.replace(answer["invite"], "INVITE") if answer["secret"] else join
+        click.echo(f"To join: {join}", err=True)
+    if note := answer.get("note"):
+        click.echo(f"{note[0].upper()}{note[1:]}.", err=True)
+    if answer["secret"]:
+        click.echo(
+            "This run is private: the invite contains its key. Treat it like a password.", err=True
+        )
+    if relay := answer.get("relay_addresses"):
+        click.echo(f"Members meet at the relay {relay[0]}.", err=True)
+    elif all(address.startswith(("/ip4/127.", "/ip6/::1/")) for address in answer["addresses"]):
+        click.echo(
+            "The invite has loopback addresses only, so it works only on this machine; see `murmura run --listen` and `murmura run --announce`.",
+            err=True,
+        )
+    elif only_at_home(answer["addresses"]):
+        overlay = answer.get("overlay_addresses")
+        also = f" and on the overlay network of {host_of(overlay[0])}" if overlay else ""
+        click.echo(
+            f"{_limitation(answer['addresses'])} only on this local network{also}."
+            f" To accept other peers, {what_to_do(answer['addresses'])}.",
+            err=True,
+        )
+
+
+def _limitation(addresses: list[str]) -> str:
+    if any(map(is_public, addresses)):
+        return (
+            "Routers usually block the invite's public addresses (IPv6 or UDP). Unless you enter the"
+            " joining node's reply code with `murmura connect CODE`, it may work"
+        )
+    return "The invite has private addresses only, so it works"

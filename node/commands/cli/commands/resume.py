@@ -1,0 +1,37 @@
+"""`murmura resume`."""
+
+from __future__ import annotations
+
+import click
+
+from murmura.node import exit_codes
+from murmura.node.commands.cli.chosen_node import ChosenNode
+from murmura.node.commands.cli.options import json_option, node_options, print_json
+from murmura.protocols.shown import shown
+
+
+@click.command()
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Instead, make a stalled run continue without its missing members: a pipeline without a"
+    " quorum, or a moe run from backups or initial weights. Use it on one node, and only if they are gone for good.",
+)
+@json_option
+@node_options
+def command(*, as_json: bool, node: ChosenNode, force: bool = False) -> int:
+    """Resume a paused node. It rejoins the run and trains when its schedule allows."""
+    with node.connect() as client:
+        answer = client.call("stop_waiting" if force else "resume")
+    if as_json:
+        print_json(answer)
+    elif force:
+        lost = answer.get("lost") or "training continues once every stage has a host"
+        click.echo(f"no longer waiting: {shown(lost)}")
+    elif answer["paused"]:
+        click.echo(f"still paused: {answer['reason']}")
+    elif answer.get("delay"):
+        click.echo(f"not resumed yet: {answer['delay']}")
+    else:
+        click.echo("resumed" if answer["was_paused"] else "the node was not paused")
+    return exit_codes.OK

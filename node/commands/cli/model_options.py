@@ -1,0 +1,108 @@
+"""What `murmura chat`, `serve`, `eval` and `generate` share."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from murmura.node.commands.cli.chosen_node import ChosenNode
+from murmura.node.commands.cli.options import (
+    F,
+    FiniteRange,
+    node_options,
+    print_note,
+    run_option,
+)
+from murmura.protocols.shown import shown
+
+if TYPE_CHECKING:
+    from murmura.node.machine.host.config import EffectiveSettings
+    from murmura.swarm.inference.source import Source
+
+temperature_option = click.option(
+    "--temperature",
+    type=FiniteRange(0.0, 10.0),
+    default=0.8,
+    show_default=True,
+    metavar="T",
+    help="Sampling temperature: 0 is greedy, 1 samples from the model's distribution.",
+)
+seed_option = click.option(
+    "--seed",
+    type=click.IntRange(0, 2**63 - 1),
+    default=None,
+    metavar="N",
+    help="Random seed, for reproducible output.",
+)
+
+expert_option = click.option(
+    "--expert",
+    default="",
+    metavar="NAME",
+    help="In a run of routed experts: use this one, or `base`, instead of routing.",
+)
+
+
+def model_options(function: F) -> F:
+    """Add the arguments of `load_source`."""
+    model = click.argument("model", required=False, type=click.Path(path_type=Path))
+    return model(run_option(expert_option(compute_options(node_options(function)))))
+
+
+def compute_options(function: F) -> F:
+    """Add --threads, --device and --trust-chat-template."""
+    for add in (
+        click.option(
+            "--threads", type=click.IntRange(1, 1024), metavar="N", help="Compute threads."
+        ),
+        click.option(
+            "--device", metavar="NAME", help="Compute device: auto, cpu, mps, cuda or cuda:N."
+        ),
+        click.option(
+            "--trust-chat-template",
+            is_flag=True,
+            help="Execute the model's Jinja chat template where the run's format is insufficient.",
+        ),
+    ):
+        function = add(function)
+    return function
+
+
+def load_settings(node: ChosenNode, **flags: str | int | None) -> EffectiveSettings:
+    """Read the node's settings with these flags, and load torch with its threads. Raises NodeError."""
+    from murmura.node.machine.host.container import cores_available
+    from murmura.swarm.hosting.threads import load_torch
+
+    settings = node.settings(**flags)
+    load_torch(settings.config.threads or cores_available())
+    return settings
+
+
+def load_source(
+    *,
+    model: Path | None,
+    expert: str,
+    device: str | None,
+    threads: int | None,
+    trust_chat_template: bool,
+    node: ChosenNode,
+) -> Source:
+    """Open the model and describe it on stderr. Raises NodeError."""
+    settings = load_settings(node, device=device, threads=threads)
+    from murmura.node.commands.results.source import open_source
+
+    source = open_source(
+        model and model.expanduser(),
+        settings,
+        print_note,
+        trust_template=trust_chat_template,
+        expert=expert,
+    )
+    click.echo(f"{shown(source.name)}: {shown(source.description)}", err=True)
+    if source.model.render is None:
+        click.echo("There is no chat format, so the model continues messages as text.", err=True)
+    if source.has_unused_template and source.model.render is None:
+        click.echo("If you trust the model's source, --trust-chat-template uses its own.", err=True)
+    return source

@@ -1,0 +1,157 @@
+"""The options of `murmura new`, which every step of creating a run receives."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Final, Literal
+
+from murmura.node.commands.create.length import Length
+from murmura.node.machine.host.config import load
+from murmura.node.stored.forecast.hardware import (
+    FlopRate,
+    Hardware,
+    expected_members,
+)
+from murmura.node.stored.forecast.memory import Memory, usable_memory
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import RunSpec
+from murmura.protocols.run.training import Goal
+from murmura.protocols.run.traits import Feature
+
+EXPERT_RANK: Final = 16
+DEFAULT_TOKENIZER: Final = "HuggingFaceTB/SmolLM2-135M"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Choices:
+    """One field for each option. None, zero and empty values are chosen automatically."""
+
+    name: str = ""
+    encoding: str = ""
+    subset: str = ""
+    split: str = ""
+    column: str = ""
+    prompt_column: tuple[str, ...] = ()
+    answer_column: str = ""
+    system_column: str = ""
+    messages_column: str = ""
+    shards: bool | None = None
+    teach: Goal | None = None
+    rehearse: bool | None = None
+    validation: float | None = None
+    context: int = 0
+
+    tokens: int = 0
+    hours: float = 0.0
+    passes: float = 0.0
+    lr: float = 0.0
+    batch: int = 0
+
+    chat_template: bool = True
+    model: str = ""
+    size: int = 0
+    moe: int = 0
+    """Experts per layer of the model that `size` creates."""
+    tokenizer: str = ""
+    stages: int = 0
+    rank: int = 0
+    """The value of `--lora`."""
+    base_bits: Literal[4, 8, 16, 32] | None = None
+    optimizer_bits: Literal[8, 32] | None = None
+    memory: tuple[int, ...] = ()
+    """Bytes of the machines to plan for: one per stage, or one for all."""
+    tflops: tuple[float, ...] = ()
+    """The members' speeds: one per stage, or one for all."""
+    upload: float = 0.0
+    """Upload bandwidth per member, in bytes per second."""
+    members: int = 0
+    expect: int = 0
+    """The members to size the run for, without waiting for them."""
+
+    own_data: bool = False
+    experts: bool = False
+    mode: str = ""
+    fedprox: float | None = None
+
+    guests: bool = False
+    owner: PeerID | None = None
+    no_owner: bool = True
+    """Unlike the command, a program creates no owner key unless it asks for one."""
+    state_dir: str = ""
+
+    def with_implied(self) -> Choices:
+        """Add the options that others imply."""
+        choices = self
+        if self.experts:
+            choices = replace(choices, own_data=True, rank=self.rank or EXPERT_RANK)
+        if (machines := max(len(self.memory), len(self.tflops))) > 1:
+            choices = replace(choices, stages=self.stages or machines)
+        return choices
+
+    def compute(self, cores: int) -> FlopRate:
+        """Return the members' speed: as stated, or that of a CPU with this many cores."""
+        return FlopRate.stated(self.tflops) if self.tflops else FlopRate.of_cpu(cores)
+
+    def flops(self, cores: int) -> float:
+        """Return the FLOP/s that train one copy of the model: of all stated stages, or of one CPU."""
+        repeats = max(1, self.stages) if len(self.tflops) == 1 else 1
+        return sum(self.compute(cores).flops * repeats)
+
+    def hardware(self, cores: int) -> Hardware:
+        """Return the members for which settings are chosen.
+
+        Only their arithmetic counts, so that the fitted overheads of a CPU decide no setting.
+        """
+        return Hardware(replace(self.compute(cores), has_overhead=False), self.upload)
+
+    def member_memory(self) -> tuple[Memory, ...]:
+        """Return the stated memory, or else read this machine's. Raises ConfigError."""
+        return tuple(map(Memory, self.memory)) or (usable_memory(load({}).config),)
+
+    def member_count(self, run: RunSpec) -> int:
+        """Return the number of members to forecast."""
+        return expected_members(run, max(self.expect, self.members))
+
+    @property
+    def unequal_speeds(self) -> tuple[float, ...]:
+        """The value of `pipeline.speeds`."""
+        return self.tflops if len(set(self.tflops)) > 1 else ()
+
+    @property
+    def run_mode(self) -> str:
+        """The mode that the options select."""
+        if self.experts:
+            return "routed"
+        return self.mode or ("pipeline" if self.stages else "collective")
+
+    @property
+    def has_remote_experts(self) -> bool:
+        return self.run_mode == "moe"
+
+    @property
+    def data_feature(self) -> Feature:
+        return Feature.OWN_DATA if self.own_data else Feature.SHARED_DATA
+
+    @property
+    def length(self) -> Length:
+        return Length(tokens=self.tokens, passes=self.passes, hours=self.hours)
+
+    @property
+    def has_model(self) -> bool:
+        """Whether the run has a Hugging Face model, rather than the built-in one."""
+        return bool(self.model or self.size)
+
+    @property
+    def columns(self) -> dict[str, str | tuple[str, ...]]:
+        """The columns of a conversation, by their roles."""
+        return {
+            "prompt": self.prompt_column,
+            "answer": self.answer_column,
+            "system": self.system_column,
+            "messages": self.messages_column,
+        }
+
+    @property
+    def needs_examples(self) -> bool:
+        """Whether the data must be read whole, rather than in shards."""
+        return bool(self.own_data or self.teach or self.rehearse or any(self.columns.values()))

@@ -1,0 +1,101 @@
+"""Survey data that is read whole."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from murmura.node.commands.create.byte_model import CONTEXT
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.draft import without_defaults
+from murmura.node.commands.create.findings import Dataset
+from murmura.node.commands.create.hub import data_on_disk
+from murmura.node.commands.create.own_data import context_for_members, own_table
+from murmura.node.commands.create.rehearsal import rehearsal_for
+from murmura.node.errors import ConfigError
+from murmura.protocols.run import ExamplesSpec
+from murmura.protocols.schema import SchemaError, decode
+from murmura.swarm.data.corpus.summary import summary_of
+from murmura.swarm.data.corpus.survey import Limits, Survey, survey
+from murmura.swarm.data.examples.report import Report
+from murmura.swarm.hub.client import Meter
+from murmura.swarm.huggingface.stopping import answer_ends
+
+if TYPE_CHECKING:
+    from murmura.node.commands.create.model_folder import ModelFolder
+
+
+def survey_examples(
+    place: str,
+    choices: Choices,
+    model: ModelFolder | None,
+    say: Callable[[str], None],
+    meter: Meter | None = None,
+) -> Dataset:
+    """Read and tokenize all of the data, and `say` what it has. Raises ConfigError, DataError."""
+    place = data_on_disk(place, choices.subset, choices.split, say=say, meter=meter)
+    # The path is absolute because a service runs in another working directory.
+    pattern = Path(place).expanduser().absolute()
+    limits = model.limits if model else Limits(conversation=0, text=choices.context or CONTEXT)
+    has_weights = model is not None and model.has_weights
+    report = Report()
+    try:
+        found = survey(
+            reading_options(str(pattern), choices),
+            model.spec if model else None,
+            limits,
+            report,
+            held_out=choices.validation,
+            chat_template=choices.chat_template,
+            teach=choices.teach or (None if has_weights and not choices.validation else "skill"),
+        )
+    except OSError as error:
+        raise ConfigError(
+            f"cannot prepare the data: {error.strerror or error}",
+            "point TMPDIR at a directory with room for three times the text",
+        ) from error
+    for line in (*report.lines(), *summary_of(found)):
+        say(line)
+    data = _dataset(found)
+    if model is not None:
+        data = replace(data, rehearsal=rehearsal_for(found, choices, model))
+    if not choices.own_data:
+        return data
+    table = own_table(found, choices, has_weights=has_weights)
+    return replace(data, table=table, context=context_for_members(found, limits))
+
+
+def reading_options(pattern: str, choices: Choices) -> ExamplesSpec:
+    """Validate the options that say how files are read. Raises ConfigError."""
+    table = {
+        "kind": "examples",
+        "pattern": pattern,
+        "sha256": "0" * 64,
+        "encoding": choices.encoding,
+        "subset": choices.subset,
+        "train_split": choices.split,
+        "column": choices.column,
+        "columns": choices.columns,
+    }
+    try:
+        return decode(ExamplesSpec, table)
+    except SchemaError as error:
+        name = f"data.{error.path}" if "." in error.path else f"--{error.path}"
+        raise ConfigError(f"{name}: {error.problem}") from error
+
+
+def _dataset(found: Survey) -> Dataset:
+    held_out = found.corpus.validation
+    windows = -(-int(held_out["length"].sum()) // found.context)
+    return Dataset(
+        table=without_defaults(found.data),
+        context=found.context,
+        sequences=found.data.training_sequences,
+        tokens=found.data.training_tokens,
+        validation_sequences=windows if found.corpus.is_bytes else len(held_out),
+        teach=found.teach,
+        is_plain_text=found.data.chat is None,
+        answer_ends=tuple(answer_ends(found.tokenizer, found.data.chat)),
+    )

@@ -1,0 +1,141 @@
+"""The settings that fine-tune a Hugging Face model.
+
+They also serve a model without weights on what `pretraining` does not cover: conversations, facts
+and members' own data.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.design import Design, Work, model_table, schedule_keys
+from murmura.node.commands.create.findings import Findings
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.protocols.run.training import Goal
+from murmura.swarm.models.footprint import trained_parameters, whole
+from murmura.swarm.planning.sample_cost import token_flops
+from murmura.swarm.planning.tables import Table, two_digits
+
+PASSES: Final = 20
+"""Passes over the text, after which a small model without weights only memorizes it."""
+TUNING_PASSES: Final = 3
+"""Passes over the text for a pretrained model, after which it memorizes the text."""
+FACT_PASSES: Final = 20
+"""Facts must be memorized, however long that takes."""
+BATCH: Final = 8
+STEPS_MIN: Final = 60
+_SHORT_RUN_SAMPLES: Final = 2000
+"""Shorter runs learn more with half the batch size. A pipeline needs all its microbatches."""
+_ADAPTER_STEPS_MIN: Final = 120
+"""In fewer steps an adapter learns little at any rate, so a shortened run gets a smaller batch."""
+_STEP_TOKENS: Final = 32_768
+_LONG_RUN_STEPS: Final = 1600
+"""From this length on, `_rate` no longer falls. A larger batch never leaves a run with fewer."""
+_BATCH_MAX: Final = 128
+_MICROBATCHES_PER_HOST: Final = 16
+"""Stages then idle for about a sixteenth of a step while the pipeline fills and drains."""
+_PIPELINE_STEPS_MIN: Final = 200
+"""A larger batch never leaves a pipeline with fewer."""
+_LORA_RATE: Final = 2e-3
+_FULL_RATE: Final = 1e-4
+"""For 100 steps with 6 layers of width 768; benchmarks/README.md has the sweeps."""
+
+
+def design(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Design:
+    work = _work(choices, found, model)
+    return Design(
+        model=model_table(model, has_weights=found.has_weights),
+        layers=model.layers,
+        width=model.width,
+        trained_parameters=trained_parameters(model, whole(model)),
+        work=work,
+        optimizer=_optimizer(choices, found, model, work) | schedule_keys(work.steps // 10),
+    )
+
+
+def samples_min(sequences: int, teach: Goal, *, tunes_on_text: bool = False) -> int:
+    """Return the length of the shortest default run on this many sequences."""
+    samples = STEPS_MIN * min(BATCH, sequences)
+    if teach == "facts":
+        return sequences * max(FACT_PASSES, math.ceil(samples / sequences))
+    if tunes_on_text:  # a few more passes would leave the model worse than it began
+        return min(samples, TUNING_PASSES * sequences)
+    return samples
+
+
+def _work(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Work:
+    data = found.data
+    per_second = choices.flops(found.cores) / token_flops(model)
+    per_second *= data.sequence_tokens / data.work_tokens(staged=bool(choices.stages))
+    tunes_on_text = found.has_weights and data.is_plain_text
+    least = samples_min(data.sequences, data.teach, tunes_on_text=tunes_on_text)
+    tokens = choices.length.in_tokens(
+        per_pass=data.tokens,
+        per_second=per_second,
+        usual_passes=TUNING_PASSES if found.has_weights else PASSES,
+        least=int(least * data.tokens / data.sequences),
+    )
+    samples = tokens * data.sequences / data.tokens
+    batch = choices.batch or min(data.sequences, _usual_batch(choices, found, samples))
+    steps = math.ceil(samples / batch)
+    return Work(
+        tokens=tokens,
+        seconds=tokens / per_second,
+        batch=batch,
+        steps=steps,
+        evaluate_every=max(5, steps // 20),
+    )
+
+
+def _usual_batch(choices: Choices, found: Findings, samples: float) -> int:
+    if choices.stages:
+        return BATCH if found.data.teach == "facts" else _pipeline_batch(choices, samples)
+    batch = BATCH // 2 if samples < _SHORT_RUN_SAMPLES else BATCH
+    if found.data.teach == "facts":
+        # Facts are short rows: a step on one or two takes almost as long as a step on four.
+        return BATCH if choices.members > 1 and not choices.own_data else batch
+    if found.has_weights and not choices.own_data:
+        batch = max(batch, _long_run_batch(samples, found.data.sequence_tokens))
+    if choices.rank:
+        batch = min(batch, max(1, round(samples / _ADAPTER_STEPS_MIN)))
+    return batch
+
+
+def _pipeline_batch(choices: Choices, samples: float) -> int:
+    """Return the microbatches that keep all stages busy, as far as the run has steps to spare."""
+    if choices.stages == 1:
+        return BATCH
+    filling = _MICROBATCHES_PER_HOST * (choices.members or choices.stages)
+    return max(BATCH, int(min(filling, samples / _PIPELINE_STEPS_MIN, _BATCH_MAX)))
+
+
+def _long_run_batch(samples: float, sequence_tokens: float) -> int:
+    """Return the sequences per step that fill several GPUs, as far as the run has steps to spare."""
+    return int(min(_STEP_TOKENS / sequence_tokens, samples / _LONG_RUN_STEPS, _BATCH_MAX))
+
+
+def _optimizer(choices: Choices, found: Findings, model: HuggingFaceSpec, work: Work) -> Table:
+    steps = work.steps
+    if choices.stages and work.batch > BATCH:
+        # The rate grows with the square root of the batch, however long the run is.
+        steps = min(steps, math.ceil(_LONG_RUN_STEPS * BATCH / work.batch))
+    rate = _rate(model, steps, work.batch, found.data.teach) if found.has_weights else 1e-3
+    return {
+        "lr": choices.lr or two_digits(rate),
+        "weight_decay": 0.01 if found.has_weights else 0.1,
+    }
+
+
+def _rate(model: HuggingFaceSpec, steps: int, batch: int, teach: Goal) -> float:
+    """Larger models and longer runs need lower rates."""
+    if teach == "facts" and model.lora:
+        # A longer run has more facts, not more passes, and a larger batch gives each less weight.
+        by_run = math.sqrt(min(batch, BATCH) / (BATCH // 2))
+    else:
+        by_run = max(0.25, min(1.0, math.sqrt(100 / steps)))
+    by_depth = min(1.0, math.sqrt(6 / model.layers))
+    return (
+        (_LORA_RATE * by_depth if model.lora else _FULL_RATE) * min(1.0, 768 / model.width) * by_run
+    )

@@ -1,0 +1,212 @@
+"""Choose how to train a model so that it fits in memory, giving up as little quality as possible."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final, Literal
+
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.draft import Draft
+from murmura.node.commands.create.drafting import draft_run
+from murmura.node.commands.create.findings import Findings
+from murmura.node.errors import ConfigError
+from murmura.node.stored.forecast.memory import Memory, describe_need, forecasts, least_need
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run.traits import Feature, modes_with
+from murmura.swarm.models.cut import Cut, even_layers, layers_for_memory, layers_for_speed
+from murmura.swarm.pipeline.planning.forecast import forecast_of
+from murmura.swarm.planning.tables import Commented
+
+if TYPE_CHECKING:
+    from murmura.node.commands.create.model_folder import ModelFolder
+
+_RANK: Final = 16
+_STAGES_MAX: Final = 64
+
+
+def fitted_draft(
+    choices: Choices, found: Findings, model: ModelFolder, say: Callable[[str], None]
+) -> Draft:
+    """Return the draft with the best setup that fits in memory. Raises ConfigError, DataError."""
+
+    def draft_of(setup: Setup) -> Draft:
+        tried = setup.applied_to(choices)
+        draft = draft_run(tried, replace(found, model=model.spec_for(tried, found.data.context)))
+        layers = Commented(setup.layers or None, "in each stage")
+        return draft.with_keys(tried.run_mode, {"layers": layers})
+
+    fitter = Fitter(
+        run_of=lambda setup: draft_of(setup).run(),
+        machines=choices.member_memory(),
+        pretrained=found.has_weights and not choices.has_remote_experts,
+        may_split=not choices.has_remote_experts
+        and bool(modes_with(Feature.NEW, Feature.SPLIT_MODEL, choices.data_feature)),
+        speeds=choices.unequal_speeds,
+    )
+    setup = fitter.choose(Setup.of(choices), say)
+    if setup.base_bits == 4:
+        from murmura.swarm.huggingface.quantization import bitsandbytes  # loads torch
+
+        bitsandbytes()  # raises if it is not installed
+    if not (setup.stages and found.has_weights):
+        return draft_of(setup)
+    return model.with_source(draft_of(setup), setup.layers, say)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Setup:
+    """The options that decide a run's memory. None leaves the full precision."""
+
+    rank: int = 0
+    base_bits: Literal[4, 8, 16, 32] | None = None
+    optimizer_bits: Literal[8, 32] | None = None
+    stages: int = 0
+    layers: tuple[int, ...] = ()
+
+    @classmethod
+    def of(cls, choices: Choices) -> Setup:
+        return cls(
+            rank=choices.rank,
+            base_bits=choices.base_bits,
+            optimizer_bits=choices.optimizer_bits,
+            stages=choices.stages,
+        )
+
+    def applied_to(self, choices: Choices) -> Choices:
+        return replace(
+            choices,
+            rank=self.rank,
+            base_bits=self.base_bits,
+            optimizer_bits=self.optimizer_bits,
+            stages=self.stages,
+        )
+
+    @property
+    def flags(self) -> str:
+        values = {
+            "--lora": self.rank,
+            "--base-bits": self.base_bits,
+            "--optimizer-bits": self.optimizer_bits,
+            "--stages": self.stages,
+        }
+        return " ".join(f"{flag} {value}" for flag, value in values.items() if value)
+
+
+@dataclass(frozen=True, slots=True)
+class Fitter:
+    """Searches for a setup.
+
+    Args:
+      run_of: returns the run that a setup gives.
+      machines: one per stage, or one that stands for all.
+      pretrained: the model has weights, so that adapters are an option.
+      speeds: of each stage's machine; empty if they are equal.
+    """
+
+    run_of: Callable[[Setup], RunSpec]
+    machines: Sequence[Memory]
+    pretrained: bool
+    may_split: bool = True
+    speeds: Sequence[float] = ()
+
+    def choose(self, wanted: Setup, say: Callable[[str], None]) -> Setup:
+        """Return the best setup that fits and keeps the user's choices. Raises ConfigError."""
+        chosen = self._first(self._cheaper(wanted))
+        if chosen is None:
+            *_, smallest = self._cheaper(wanted)
+            raise ConfigError(self._shortfall(smallest), self._alternatives(wanted))
+        if chosen.flags != wanted.flags:
+            say(f"Memory: {self._shortfall(wanted)}, so the run uses {chosen.flags}")
+            say(f"  Otherwise, {self._alternatives(wanted, besides=chosen)}")
+        run = self.run_of(chosen)
+        parts = forecasts(run)
+        if parts and parts[0].stage is None:  # any further parts are held beside the first
+            parts = parts[:1]
+        for part, machine in zip(parts, itertools.cycle(self.machines)):
+            say(f"Memory: {part.name} {describe_need(run, part, machine)}")
+        return chosen
+
+    def _cheaper(self, setup: Setup) -> Iterator[Setup]:
+        """Yield the setup, then ever smaller ones that only fill in what it leaves open."""
+        yield setup
+        if not setup.rank:
+            yield replace(setup, optimizer_bits=setup.optimizer_bits or 8)
+            if setup.optimizer_bits or not self.pretrained:
+                return
+            yield (setup := replace(setup, rank=_RANK))
+        if setup.base_bits is None:
+            yield replace(setup, base_bits=16)
+            yield replace(setup, base_bits=8)
+            yield replace(setup, base_bits=4)
+
+    def _first(self, setups: Iterator[Setup]) -> Setup | None:
+        return next(filter(None, map(self._placed, setups)), None)
+
+    def _placed(self, setup: Setup) -> Setup | None:
+        """Return the setup with its layers assigned to stages, or None if it does not fit."""
+        run = self.run_of(setup)
+        model = run.model.require(HuggingFaceSpec)
+        if self.speeds:
+            return self._placed_by_speed(setup, run)
+        if self._fits(run):  # even stages are the fastest
+            return replace(setup, layers=even_layers(model, setup.stages))
+        if not setup.stages:
+            return None
+        machines = itertools.islice(itertools.cycle(self.machines), setup.stages)
+        sizes = [machine.gpu_bytes or machine.host_bytes for machine in machines]
+        try:
+            layers = layers_for_memory(model.layers, sizes, functools.partial(self._cost, run))
+        except ValueError:
+            return None
+        placed = replace(setup, layers=layers)
+        return placed if self._fits(self.run_of(placed)) else None
+
+    def _placed_by_speed(self, setup: Setup, run: RunSpec) -> Setup | None:
+        def fits(stage: int, cut: Cut) -> bool:
+            machine = self.machines[stage % len(self.machines)]
+            return machine.holds(least_need(run, forecast_of(run, cut), machine))
+
+        try:
+            layers = layers_for_speed(run.model.require(HuggingFaceSpec), self.speeds, fits)
+        except ValueError:
+            return None
+        return replace(setup, layers=layers)
+
+    def _cost(self, run: RunSpec, cut: Cut) -> int:
+        need = least_need(run, forecast_of(run, cut), self.machines[0])
+        return need.gpu_bytes or need.host_bytes
+
+    def _fits(self, run: RunSpec) -> bool:
+        pairs = zip(forecasts(run), itertools.cycle(self.machines))
+        return all(machine.holds(least_need(run, part, machine)) for part, machine in pairs)
+
+    def _shortfall(self, setup: Setup) -> str:
+        run = self.run_of(setup)
+        return next(
+            f"{'with ' + setup.flags if setup.flags else 'to train all parameters'},"
+            f" {part.name} {describe_need(run, part, machine)}"
+            for part, machine in zip(forecasts(run), itertools.cycle(self.machines))
+            if not machine.holds(least_need(run, part, machine))
+        )
+
+    def _alternatives(self, wanted: Setup, besides: Setup | None = None) -> str:
+        model = self.run_of(wanted).model.require(HuggingFaceSpec)
+        free = Setup(rank=min(wanted.rank, _RANK), stages=wanted.stages)
+        found = [None if besides else self._first(self._cheaper(free))]
+        if self.may_split and len(self.machines) == 1 and not self.speeds:
+            counts = range(max(2, wanted.stages + 1), min(model.layers, _STAGES_MAX) + 1)
+            found.append(self._first(replace(wanted, stages=count) for count in counts))
+            if besides is None and not any(found):
+                setups = (s for n in counts for s in self._cheaper(replace(free, stages=n)))
+                found.append(self._first(setups))
+        flags = [setup.flags for setup in found if setup]
+        commands = "".join(f"`murmura new PATH --model MODEL {each}`, or " for each in flags)
+        advice = (
+            f"use {commands}`murmura new PATH --model MODEL --memory SIZE` for a larger machine"
+        )
+        if self.pretrained:
+            return advice
+        return advice.replace("murmura new PATH --model MODEL", "murmura new PATH")

@@ -1,0 +1,146 @@
+"""Adapts a new run's mode to the members' upload bandwidth, and explains each choice."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.draft import Draft
+from murmura.node.commands.create.findings import Findings
+from murmura.node.modes import info_of
+from murmura.node.stored.forecast.hardware import FlopRate, Hardware
+from murmura.node.stored.forecast.plan import plan_for, scaling_of
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.protocols.shown import duration
+from murmura.swarm.gossip.timing import Pace
+from murmura.swarm.planning.tables import Commented, Table
+
+_METHOD_MEMBERS: Final = 4
+"""Unless members are stated. Another value would change the run that a command creates."""
+_PUSHES_MIN: Final = 8
+_BATCHES_MAX: Final = 1 << 20
+_FOUR_BIT_GAIN_MIN: Final = 1.05
+"""Four bits add noise to the gradient, so they must make a step at least this much faster."""
+
+
+def adapted_to_link(
+    draft: Draft, choices: Choices, found: Findings, say: Callable[[str], None]
+) -> Draft:
+    """Return the draft with the settings that suit a stated bandwidth."""
+    if choices.stages > 1:
+        if choices.upload:
+            draft = with_activations(draft, choices, found, say)
+        for line in _copies_advice(draft.run(), choices, found):
+            say(line)
+    elif choices.upload and choices.run_mode == "gossip":
+        draft = with_interval(draft, choices, found, say)
+    elif choices.upload and info_of(choices.run_mode).best_method:
+        draft = with_method(draft, choices, found, say)
+    return draft
+
+
+def with_method(
+    draft: Draft, choices: Choices, found: Findings, say: Callable[[str], None]
+) -> Draft:
+    """Return the draft with the method that suits the link."""
+    run = draft.run()
+    info = info_of(run.mode)
+    assert info.best_method is not None
+    hardware = choices.hardware(found.cores)
+    nodes = choices.expect or (choices.members if choices.members > 1 else _METHOD_MEMBERS)
+    best = info.best_method(run, nodes, hardware.speed(run))
+    method = best.name
+    forecast = best.forecast
+    if round(forecast.speedup, 1) <= 1:
+        cause = "over so slow a link" if best.link_too_slow else "in so short a run"
+        say(
+            f"Method: {method}. Warning: averaging would take as long as it saves {cause},"
+            " so several machines finish no sooner than one"
+        )
+    else:
+        default = scaling_of(run, hardware, nodes).speedup
+        why = "lion would not help" if method == "diloco" else f"{default:.1f}x with diloco"
+        say(
+            f"Method: {method}; {nodes} {hardware.compute.name} would be"
+            f" {forecast.speedup:.1f}x as fast as"
+            f" one ({why}), and average about every {duration(max(1.0, forecast.round_seconds))}"
+            " (`murmura plan` measures it)"
+        )
+    if method == "diloco":
+        return draft
+    chosen = Commented(method, f"for {hardware.link}")
+    return draft.with_keys(run.mode, {"method": chosen, "codec": None, "aggregate": None})
+
+
+def with_interval(
+    draft: Draft, choices: Choices, found: Findings, say: Callable[[str], None]
+) -> Draft:
+    """Return the draft with enough steps between pushes for the link."""
+    run = draft.run()
+    hardware = choices.hardware(found.cores)
+    nodes = choices.member_count(run)
+    pace = Pace.of(run, nodes)
+    spec = pace.spec
+    step_s = hardware.speed(run).step_s(pace.local_batch)
+    needed = math.ceil(pace.interval(step_s, choices.upload))
+    longest = max(spec.batches, min(_BATCHES_MAX, run.training.steps // _PUSHES_MIN))
+    batches = min(needed, longest)
+    say(
+        f"Interval: each of {nodes} {hardware.compute.name} sends"
+        f" {pace.push_bytes / 1e6:,.1f} MB about every"
+        f" {duration(max(1.0, needed * step_s))}; faster machines take more steps"
+        " in between"
+    )
+    if needed > longest:
+        say(
+            f"Warning: over so slow a link, members exchange fewer than {_PUSHES_MIN} times, and"
+            " learn little from each other. Train longer, or fewer parameters"
+        )
+    why = f"steps between exchanges, for {hardware.link}"
+    keys: Table = {"batches": Commented(batches, why)}
+    if spec.lead_max:
+        keys["lead_max"] = spec.lead_max * batches // spec.batches
+    return draft.with_keys(run.mode, keys)
+
+
+def with_activations(
+    draft: Draft, choices: Choices, found: Findings, say: Callable[[str], None]
+) -> Draft:
+    """Return the draft with 4-bit activations if its 8-bit ones would wait for the link."""
+    compute = choices.compute(found.cores) if choices.tflops else FlopRate.of_gpu()
+    hardware = Hardware(compute, choices.upload)
+    nodes = choices.member_count(draft.run())
+    coarse = {"activations": Commented("int4", f"for {hardware.link}")}
+    drafts = {8: draft, 4: draft.with_keys(choices.run_mode, coarse)}
+    plans = {bits: plan_for(each.run(), hardware, nodes) for bits, each in drafts.items()}
+    bits = 4 if plans[8].seconds > _FOUR_BIT_GAIN_MIN * plans[4].seconds else 8
+    machines = "these machines" if choices.tflops else compute.name
+    say(
+        f"Activations: {bits} bits. With {hardware.link}, {machines} would be busy"
+        f" {plans[bits].utilization:.0%} of the time, limited by {plans[bits].limit}"
+    )
+    return drafts[bits]
+
+
+def _copies_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[str]:
+    """Say whether the link allows copies of a pipeline's stages, and what is at risk otherwise."""
+    if pipeline_of(run).copies:
+        yield "Copies: members keep copies of all stages, so the run survives the loss of any one machine"
+        if found.has_weights and not run.model.published:
+            yield "  If this machine is lost, its replacement needs the base model: keep a copy elsewhere"
+    elif choices.members < 2 * choices.stages:
+        yield _single_host_warning(choices.stages, max(choices.stages, choices.members))
+
+
+def _single_host_warning(stages: int, machines: int) -> str:
+    single = 2 * stages - machines
+    which = ", ".join(map(str, range(stages)))
+    some = "" if single == stages else f"{single} of "
+    return (
+        f"Warning: the stages are too large to copy between members. With {machines} machines,"
+        f" {some}stages {which} will exist only once, and losing one machine loses the model."
+        f" Use {2 * stages} machines, tune adapters, or keep a copy with `murmura export PATH`"
+    )

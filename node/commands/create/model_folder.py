@@ -1,0 +1,178 @@
+"""Open the Hugging Face model of a new run. Loads torch."""
+
+from __future__ import annotations
+
+import functools
+import shutil
+import tempfile
+import weakref
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from murmura.node.commands.create.choices import DEFAULT_TOKENIZER, Choices
+from murmura.node.commands.create.downloads import download_notes
+from murmura.node.commands.create.draft import Draft
+from murmura.node.commands.create.hub import model_on_disk
+from murmura.node.commands.create.sized_model import create_model
+from murmura.node.errors import ConfigError
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.protocols.run.model import HubRevision, MixtureSpec
+from murmura.swarm.data.corpus.survey import DEFAULT_LIMITS, Limits
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.export.huggingface.precision import stored_dtype
+from murmura.swarm.files.hub_model import HubModel
+from murmura.swarm.files.weights import weights_digest
+from murmura.swarm.hub.client import HubClient
+from murmura.swarm.hub.errors import HubError
+from murmura.swarm.huggingface.causal_lm import outline
+from murmura.swarm.huggingface.causality import check_causal
+from murmura.swarm.huggingface.cutting import check_cut
+from murmura.swarm.huggingface.gguf import unpack_gguf
+from murmura.swarm.huggingface.hub import find_fetched, is_hub_name
+from murmura.swarm.huggingface.loss import check_loss_in_pipeline, router_loss_weight
+from murmura.swarm.huggingface.mixture import configured_balance, mixture_of
+from murmura.swarm.huggingface.opening import describe
+from murmura.swarm.model_files.config import open_config
+from murmura.swarm.model_files.extra import needs_extra, quietly
+from murmura.swarm.model_files.folder import GGUF_SUFFIX, is_partial, weight_files
+from murmura.swarm.models.cut import cut_for
+from murmura.swarm.planning.tables import Commented
+
+
+def open_model_folder(choices: Choices, say: Callable[[str], None]) -> ModelFolder:
+    """Create, fetch or unpack the model that the options name. Raises DataError, NodeError."""
+    try:
+        is_split_hub_model = choices.stages > 1 and is_hub_name(choices.model)
+        if is_split_hub_model and (model := _without_weights(choices, say)):
+            return model
+        return ModelFolder(_directory(choices, say), choices)
+    except OSError as error:
+        raise ConfigError(f"cannot prepare the model: {error.strerror or error}") from error
+
+
+class ModelFolder:
+    """A model that supports the user's choices. The constructor and methods raise DataError.
+
+    Args:
+      origin: where the weights are, if `path` is temporary and has only their headers.
+    """
+
+    def __init__(self, path: Path, choices: Choices, origin: HubRevision | None = None) -> None:
+        self.origin = origin
+        self.path = path
+        self._described = functools.cache(functools.partial(describe, path, files=2))
+        if origin is None and is_partial(path):
+            raise DataError(f"{path} has only some stages' weights: name a complete model")
+        with needs_extra(), quietly():  # the library would advise how to use an encoder
+            self.spec, self.has_weights = self._describe(choices)
+        if not choices.size:
+            check_causal(path)
+        config = self._config
+        if choices.stages:
+            if not self.spec.has_balance:
+                check_loss_in_pipeline(config)
+            check_cut(path)
+        if choices.rank and not self.has_weights:
+            raise DataError(f"{path} has no weights; LoRA needs a pretrained model")
+        positions = int(getattr(config, "max_position_embeddings", None) or 1 << 20)
+        self.limits = _limits(choices.context, positions)
+
+    def spec_for(self, choices: Choices, context: int) -> HuggingFaceSpec:
+        """Return `[model]` for other adapters, stages or precision, as fitting tries them."""
+        spec, _ = self._describe(choices)
+        is_narrow = choices.rank and self._stored_dtype != "float32"
+        return replace(
+            spec, context=context, base_bits=choices.base_bits or (16 if is_narrow else 32)
+        )
+
+    def with_source(
+        self, draft: Draft, layers: tuple[int, ...], say: Callable[[str], None]
+    ) -> Draft:
+        """Add the keys by which the nodes of a split model fetch only their stages."""
+        stages = len(layers)
+        cuts = [cut_for(self.spec, stages=stages, stage=s, layers=layers) for s in range(stages)]
+        for line in download_notes(self.path, cuts, from_hub=self.origin is not None):
+            say(line)
+        if self.origin is None:
+            digest = weights_digest(self.path, self.spec.files)
+            comment = "lets a node download only its stage"
+            return draft.with_keys(draft.run().mode, {"weights_sha256": Commented(digest, comment)})
+        keys = {
+            "folder": None,
+            "hub": Commented(self.origin.name, "each node downloads its stage from there"),
+            "revision": self.origin.revision,
+        }
+        return draft.with_keys("model", keys)
+
+    def _describe(self, choices: Choices) -> tuple[HuggingFaceSpec, bool]:
+        spec, has_weights = self._described(
+            tied=False if choices.stages else None, rank=choices.rank
+        )
+        mixture = self._mixture
+        # A pretrained model keeps the library's loss, which only a whole model can compute.
+        if mixture and (not has_weights or (choices.stages and router_loss_weight(self._config))):
+            mixture = replace(mixture, balance=configured_balance(self._config))
+        return replace(spec, mixture=mixture), has_weights
+
+    @functools.cached_property
+    def _config(self) -> Any:
+        return open_config(self.path)
+
+    @functools.cached_property
+    def _mixture(self) -> MixtureSpec | None:
+        return mixture_of(outline(self._config))
+
+    @functools.cached_property
+    def _stored_dtype(self) -> str:
+        return stored_dtype(weight_files(self.path))
+
+
+def _without_weights(choices: Choices, say: Callable[[str], None]) -> ModelFolder | None:
+    """Open a Hub model from its headers. Return None if only the Hub cache provides it."""
+    name = choices.model
+    say(f"{name} is not a local directory; reading its description on the Hugging Face Hub")
+    with ExitStack() as stack:
+        path = Path(tempfile.mkdtemp(prefix="murmura-model-"))
+        stack.callback(shutil.rmtree, path, ignore_errors=True)
+        try:
+            hub = HubModel.at(name, "", uses_token=True, client=HubClient(say=say)).pinned()
+            hub.write_outline(path)
+            model = ModelFolder(path, choices, HubRevision(name, hub.repository.revision))
+        except DataError as error:
+            if isinstance(error, HubError) and find_fetched(name):
+                say(f"Using the copy in the Hub cache, because {error}")
+                return None
+            raise DataError(str(error).replace(str(path), name)) from error
+        weakref.finalize(model, stack.pop_all().close)
+    return model
+
+
+def _directory(choices: Choices, say: Callable[[str], None]) -> Path:
+    if choices.size:
+        if not choices.tokenizer:
+            say(
+                f"Using the tokenizer of {DEFAULT_TOKENIZER}, which suits English and code"
+                " (`murmura new PATH --tokenizer NAME` changes it)"
+            )
+        return create_model(
+            choices.size,
+            choices.tokenizer or DEFAULT_TOKENIZER,
+            context=choices.context,
+            stages=choices.stages,
+            experts=choices.moe,
+            state_dir=choices.state_dir,
+        )
+    path = Path(model_on_disk(choices.model, say)).expanduser().absolute()
+    return unpack_gguf(path) if path.suffix == GGUF_SUFFIX else path
+
+
+def _limits(context: int, positions: int) -> Limits:
+    if context > positions:
+        raise DataError(f"a context of {context} exceeds the model's {positions} positions")
+    return Limits(
+        conversation=context or min(positions, DEFAULT_LIMITS.conversation),
+        text=context or min(positions, DEFAULT_LIMITS.text),
+    )

@@ -1,0 +1,60 @@
+"""Decide whether a new run rehearses, and tell the founder."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.findings import Dataset
+from murmura.node.errors import ConfigError
+from murmura.protocols.run.training import RehearsalSpec
+from murmura.swarm.data.corpus.encoding import TokenEncoder
+from murmura.swarm.data.corpus.survey import Survey, format_for_members
+from murmura.swarm.planning.tables import Commented
+from murmura.swarm.rehearsal.rows import fitting_context
+
+if TYPE_CHECKING:
+    from murmura.node.commands.create.model_folder import ModelFolder
+
+_VARIED_FACTS: Final = 0.6
+"""A skill's prompts are never varied, because their exact words may matter."""
+
+
+def rehearsal_for(found: Survey, choices: Choices, model: ModelFolder) -> RehearsalSpec | None:
+    """Needs only the tokenizer. Raises ConfigError, DataError."""
+    if choices.rehearse and not model.has_weights:
+        raise ConfigError(
+            "a model without weights knows nothing to rehearse",
+            "use `murmura new PATH --no-rehearse`",
+        )
+    is_usual = model.has_weights and found.teach == "facts"
+    if not (is_usual if choices.rehearse is None else choices.rehearse):
+        return None
+    chat = format_for_members(found) if choices.own_data else found.data.chat
+    encoder = TokenEncoder(model.spec, found.tokenizer, chat)
+    return RehearsalSpec(
+        context=fitting_context(encoder, chat, model.limits.conversation),
+        varied=_VARIED_FACTS if found.teach == "facts" else 0.0,
+    )
+
+
+def rehearsal_table(rehearsal: RehearsalSpec | None) -> Commented | None:
+    if rehearsal is None:
+        return None
+    keys = {
+        "share": Commented(rehearsal.share, "generic conversations per training sample"),
+        "weight": Commented(rehearsal.weight, "of their KL divergence from the base model"),
+        "context": Commented(rehearsal.context, "their longest, in tokens"),
+        "varied": Commented(rehearsal.varied, "share of your questions that borrow their words"),
+    }
+    return Commented(keys, "preserves the model's other answers")
+
+
+def rehearsal_advice(choices: Choices, data: Dataset) -> Iterator[str]:
+    if data.rehearsal is not None:
+        added = data.work_tokens(staged=bool(choices.stages)) / data.sequence_tokens - 1
+        yield (
+            "Rehearsal: generic conversations help the model keep its other answers, and add about"
+            f" {added:.0%} to the computation (`murmura new PATH --no-rehearse` omits them)"
+        )

@@ -1,0 +1,76 @@
+"""`murmura new --size`: a model directory with a new config, a given tokenizer and no weights."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+from pathlib import Path
+from typing import Any, Final
+
+from murmura.node.commands.create.architecture import MIXTURE_TYPE, llama_of_size
+from murmura.node.commands.create.created_files import store_created
+from murmura.node.commands.create.scaling_rules import context_for
+from murmura.node.errors import ConfigError, file_error
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.hub import download, is_hub_name
+from murmura.swarm.model_files.folder import CONFIG, TOKENIZER, TOKENIZER_EXTRAS
+from murmura.swarm.tokenizers.loading import load_tokenizer
+
+_TOKENIZER_FILES: Final = (
+    TOKENIZER,
+    "tokenizer_config.json",
+    "special_tokens_map.json",
+    *TOKENIZER_EXTRAS,
+)
+
+
+def create_model(
+    size: int,
+    tokenizer: str,
+    *,
+    context: int = 0,
+    stages: int = 0,
+    experts: int = 0,
+    state_dir: str = "",
+) -> Path:
+    """Return the directory. `tokenizer` is a directory or a Hub model. Raises NodeError."""
+    try:
+        files = _tokenizer_files(tokenizer)
+        loaded = _loaded(files, MIXTURE_TYPE if experts else "llama")
+    except DataError as error:
+        raise ConfigError(str(error)) from error
+    except OSError as error:
+        raise file_error(error, f"cannot read the tokenizer {tokenizer}") from error
+    if loaded.eos_token_id is None:
+        raise ConfigError(f"the tokenizer {tokenizer} has no EOS token to separate documents")
+    model = llama_of_size(
+        size, tokens=max(loaded.get_vocab().values()) + 1, stages=stages, experts=experts
+    )
+    config = model.config(
+        context=context or context_for(model.parameters),
+        bos=loaded.bos_token_id,
+        eos=loaded.eos_token_id,
+    )
+    return store_created(files | {CONFIG: json.dumps(config, indent=2).encode()}, state_dir)
+
+
+def _tokenizer_files(place: str) -> dict[str, bytes]:
+    folder = Path(place).expanduser()
+    if is_hub_name(place):
+        folder = download(place, patterns=(CONFIG, *_TOKENIZER_FILES))
+    if not all((folder / name).is_file() for name in _TOKENIZER_FILES[:2]):
+        raise DataError(
+            f"{place} is neither a directory nor a Hub model with {TOKENIZER} and"
+            " tokenizer_config.json, as a tokenizer's save_pretrained writes them"
+        )
+    paths = (folder / name for name in _TOKENIZER_FILES)
+    return {path.name: path.read_bytes() for path in paths if path.is_file()}
+
+
+def _loaded(files: dict[str, bytes], model_type: str) -> Any:
+    """Load the tokenizer as part of a model, whose type can change its behaviour."""
+    config = json.dumps({"model_type": model_type}).encode()
+    with tempfile.TemporaryDirectory(prefix="murmura-tokenizer-") as folder:
+        for name, content in (files | {CONFIG: config}).items():
+            Path(folder, name).write_bytes(content)
+        return load_tokenizer(Path(folder))

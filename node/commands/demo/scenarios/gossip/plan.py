@@ -1,0 +1,54 @@
+"""The gossip demo's run and fault schedule."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from murmura.node.commands.demo.plan import Plan, write_plan
+
+PEERS: Final = 8
+STEPS: Final = 400
+TARGET: Final = 90.0
+"""Accuracy in percent, over all live peers."""
+BATCH_EVERY_S: Final = 0.1
+"""A batch takes only 1 ms. At this pace, eight nodes on two cores can push after every batch."""
+
+
+def make_plan(run_file: Path, *, steps: int) -> Plan:
+    """Write the run file. Events are scheduled by mean batch count."""
+    return write_plan(run_file, run_text(steps), kill_at=steps * 9 // 20, join_at=steps // 2)
+
+
+def run_text(steps: int) -> str:
+    """Return the run file."""
+    return f"""\
+name = "digits"
+mode = "gossip"
+seed = 2
+
+[data]
+kind = "digits"
+partition = "dirichlet"
+alpha = 0.5
+partitions = {PEERS}
+
+[model]
+kind = "mlp"
+layers = 5
+width = 64
+
+[training]
+batch = 16
+steps = {steps}
+evaluate_every = 10
+
+[optimizer]
+kind = "sgd"
+lr = 0.02
+lr_min = 0.0002
+
+[gossip]
+batch_every_s = {BATCH_EVERY_S}
+neighbours_to_start = {PEERS - 2}
+"""

@@ -1,0 +1,99 @@
+"""The baseline: `python -m murmura.node.commands.demo.scenarios.moe.reference_process RUN PEERS MODEL...`.
+
+Prints one JSON object per line: {"doing"} while it works, then the comparison.
+
+The baseline has all experts in one process with one optimizer. Each step combines the exact batches
+that the undisturbed swarm's trainers sampled, so it takes as many steps as each of them.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import sys
+from pathlib import Path
+from typing import Final
+
+import torch
+from torch import nn
+
+from murmura.moe.model import build_local, mixtures
+from murmura.node.commands.demo.baseline import (
+    HELD_OUT,
+    exported_module,
+    trained_alone,
+    with_training,
+)
+from murmura.node.commands.demo.comparison_process import tell
+from murmura.node.stored.run_file.reading import read_run_file
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.run import ByteTransformerSpec, RunSpec
+from murmura.swarm.kinds.opening import open_text
+from murmura.swarm.learner.task import Batch, TextTask
+
+RATES: Final = (1.2, 2.0, 3.0)
+"""Multiples of the run's learning rate. The best one is the baseline."""
+
+
+class LocalTask(TextTask):
+    """The run's task with every expert in one process."""
+
+    def build(self, seed: int) -> nn.Module:
+        return build_local(
+            self._run.model.require(ByteTransformerSpec), self._run.settings(MoeSpec), seed
+        )
+
+    def loss(self, module: nn.Module, batch: Batch) -> torch.Tensor:
+        loss = super().loss(module, batch)
+        if not module.training:
+            return loss
+        balance = torch.stack([mixture.balance for mixture in mixtures(module)]).sum()
+        return loss + self._run.settings(MoeSpec).balance * balance
+
+    def held_out(self, module: nn.Module) -> float:
+        """Return the validation loss, without noise."""
+        module.eval()
+        try:
+            return self.evaluate(module).loss
+        finally:
+            module.train()
+
+
+def main(run_file: Path, peers: list[PeerID], models: list[Path]) -> None:
+    """Print progress and the comparison."""
+    torch.set_num_threads(2)
+    run = with_training(read_run_file(run_file), evaluation_samples=HELD_OUT)
+    task = LocalTask(run, open_text(run))
+    tell({"doing": "testing the models of the swarm"})
+    found = [task.held_out(exported_module(run, task, model)) for model in models]
+    by_rate = {}
+    for factor in RATES:
+        tell({"doing": f"training in one process at {factor:g} times the rate"})
+        by_rate[factor] = _train(run, task, peers, factor)
+    tell({"losses": found, "by_rate": list(by_rate.items()), "loss": min(by_rate.values())})
+
+
+def _train(run: RunSpec, task: LocalTask, peers: list[PeerID], factor: float) -> float:
+    optimizer = run.optimizer
+    faster = dataclasses.replace(
+        run,
+        optimizer=dataclasses.replace(
+            optimizer, lr=factor * optimizer.lr, lr_min=factor * optimizer.lr_min
+        ),
+    )
+    drawn = [task.batches(0, salt=bytes(peer)) for peer in peers]
+
+    def batch(index: int) -> Batch:
+        parts = [batches(index) for batches in drawn]
+        return Batch(torch.cat([p.x for p in parts]), torch.cat([p.y for p in parts]))
+
+    return task.held_out(trained_alone(faster, task, batch).hosted.module)
+
+
+if __name__ == "__main__":
+    _, run_path, names, *model_paths = sys.argv
+    main(
+        Path(run_path),
+        [PeerID.from_text(name) for name in names.split(",")],
+        [Path(path) for path in model_paths],
+    )

@@ -1,0 +1,112 @@
+"""The scenario: compare an undisturbed run, one with a kill and a join, and a single process."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from murmura.node.commands.demo.comparison_process import compared
+from murmura.node.commands.demo.result import Options, summary_text
+from murmura.node.commands.demo.runner import Fault, Outcome, Scenario, Swarm, run_scenario
+from murmura.node.commands.demo.scenarios.moe.cluster import MoeCluster, view
+from murmura.node.commands.demo.scenarios.moe.figures import Figures, broken_bounds
+from murmura.node.commands.demo.scenarios.moe.plan import NODES, STEPS, make_plan
+from murmura.node.commands.demo.screen import Screen
+from murmura.node.commands.demo.story import join_late, kill_last, start_nodes, until_all_train
+from murmura.node.commands.demo.watching import Watch
+from murmura.node.errors import NodeError
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.run import ByteTransformerSpec
+
+REFERENCE: Final = "murmura.node.commands.demo.scenarios.moe.reference_process"
+_LATE: Final = f"n{NODES + 1}"
+
+
+class MoeDemo(Scenario[MoeCluster, dict[str, Any], Figures]):
+    def __init__(self, options: Options, folder: Path, screen: Screen) -> None:
+        super().__init__(options, folder, screen)
+        if options.plant:
+            raise NodeError("the moe demo does not support injected bugs")
+        self.steps = options.steps or STEPS
+        self.plan = make_plan(self.run_file, data=options.data, steps=self.steps)
+        layers = self.plan.run.model.require(ByteTransformerSpec).layers
+        self._experts = len(list(self.plan.run.settings(MoeSpec).uids(layers)))
+
+    def swarms(self) -> Iterator[Swarm[MoeCluster]]:
+        shown = view(self.steps, self._experts)
+        calm = Swarm(name="calm", view=shown, start=self._start, is_done=self._is_done)
+        yield calm
+        faults = (Fault(self.plan.kill_at, self._kill), Fault(self.plan.join_at, _join))
+        yield replace(calm, name="kill", faults=faults)
+
+    def _start(self, watch: Watch[MoeCluster]) -> None:
+        self.screen.say(f"start: {NODES} nodes, {self._experts} experts between them")
+        start_nodes(watch, self.run_file, NODES, role="hosts, trains")
+        until_all_train(watch)
+        loads = ", ".join(str(snapshot.hosted) for snapshot in watch.look().up)
+        self.screen.say(f"training: {NODES} nodes host {loads} experts")
+
+    def _kill(self, watch: Watch[MoeCluster]) -> None:
+        kill_last(watch, lambda victim: f"with {victim.hosted} experts")
+        cluster = watch.until(lambda now: now.hosted >= self._experts, what="adoption")
+        self.screen.say(f"adopted: all {self._experts} experts are on {len(cluster.up)} nodes")
+
+    def _is_done(self, cluster: MoeCluster) -> bool:
+        has_trained = all(snapshot.step == self.steps for snapshot in cluster.up)
+        return has_trained and cluster.hosted >= self._experts
+
+    def baseline(self, outcomes: Sequence[Outcome[MoeCluster]]) -> dict[str, Any]:
+        calm, disturbed = outcomes
+        peers = ",".join(snapshot.peer_id for snapshot in calm.cluster.up)
+        arguments = (self.run_file, peers, *calm.models, *disturbed.models)
+        return compared(REFERENCE, arguments, self.folder, self.screen)
+
+    def figures(self, outcomes: Sequence[Outcome[MoeCluster]], baseline: dict[str, Any]) -> Figures:
+        calm, disturbed = (outcome.cluster.snapshots for outcome in outcomes)
+        late = outcomes[-1].cluster.find(_LATE)
+        return Figures(
+            nodes=NODES,
+            experts=self._experts,
+            batches_per_node=self.steps,
+            loss=baseline["losses"][1],
+            loss_undisturbed=baseline["losses"][0],
+            loss_one_process=baseline["loss"],
+            experts_adopted=sum(snapshot.adopted for snapshot in disturbed),
+            experts_lost=sum(snapshot.lost for snapshot in (*calm, *disturbed)),
+            steps_failed=sum(snapshot.failed for snapshot in (*calm, *disturbed)),
+            nodes_killed=sum(snapshot.fate == "killed" for snapshot in disturbed),
+            nodes_joined=int(late.hosted > 0 and late.step == self.steps),
+            one_process_by_rate=baseline["by_rate"],
+        )
+
+    def broken_bounds(self, figures: Figures, baseline: dict[str, Any]) -> Iterator[str]:
+        return broken_bounds(figures, shortened=self.shortened)
+
+    def summary(self, figures: Figures, baseline: dict[str, Any]) -> str:
+        rows = [
+            ("validation loss, one host killed, one node joined", f"{figures.loss:.4f}"),
+            ("  the same run undisturbed", f"{figures.loss_undisturbed:.4f}"),
+            ("  one process, the same samples, its best rate", f"{figures.loss_one_process:.4f}"),
+        ]
+        return summary_text(
+            rows,
+            f"{figures.experts} experts on {figures.nodes} nodes: {figures.experts_adopted} adopted, {figures.experts_lost} lost; "
+            f"{figures.steps_failed} steps failed.",
+            f"{figures.batches_per_node} batches each, {figures.timing}.",
+        )
+
+
+def _join(watch: Watch[MoeCluster]) -> None:
+    cluster = join_late(
+        watch,
+        _LATE,
+        lambda now: now.find(_LATE).step and now.find(_LATE).hosted,
+        what="to train and to host",
+    )
+    watch.screen.say(f"joined: node {_LATE} trains, and hosts {cluster.find(_LATE).hosted}")
+
+
+run = partial(run_scenario, MoeDemo)

@@ -1,0 +1,40 @@
+"""Compares each GPU with the CPU. Runs in a child process of `murmura doctor`, because a GPU can hang or crash it."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import sys
+
+from murmura.node.commands.doctor.finding import Finding
+from murmura.node.commands.doctor.gpu import HINT, NOT_FOUND
+from murmura.swarm.hosting.device import check_device, describe_device, gpu_named, gpus
+from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.hosting.memory import is_device_full
+
+
+def check_gpus(*names: str) -> list[Finding]:
+    """Return one finding per named GPU, or else per CUDA device."""
+    missing = Finding("gpu check", False, NOT_FOUND, HINT)
+    return [_check(device) for device in names or gpus()] or [missing]
+
+
+def _check(name: str) -> Finding:
+    try:
+        error = check_device(device := gpu_named(name))
+    except DeviceError as failure:
+        is_full = is_device_full(failure.__cause__ or failure)
+        hint = "stop the other programs that use it" if is_full else HINT
+        return Finding("gpu check", False, str(failure), hint)
+    detail = f"{describe_device(device)} matches the CPU (relative error {error:.1e})"
+    return Finding("gpu check", True, detail)
+
+
+def main() -> None:
+    """Print the findings as one line of JSON."""
+    findings = check_gpus(*sys.argv[1:])
+    sys.stdout.write(json.dumps([dataclasses.asdict(found) for found in findings]) + "\n")
+
+
+if __name__ == "__main__":
+    main()

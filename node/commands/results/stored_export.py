@@ -1,0 +1,191 @@
+"""Chooses the checkpoints that an export is written from. All functions raise NodeError.
+
+They return the facts of `write_export`, and `warnings` for the user.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from murmura.node.errors import NodeError
+from murmura.node.machine.host.paths import Paths
+from murmura.node.stored.exports.collected import CollectedModel
+from murmura.node.stored.exports.destination import guard_for
+from murmura.node.stored.exports.options import (
+    NEWEST_IS_BEST,
+    best_model_advice,
+    check_options,
+    final_model_advice,
+)
+from murmura.node.stored.history.contributions import read_ledger
+from murmura.node.stored.history.model_card import write_credits
+from murmura.node.stored.run.last_run import addressed_run
+from murmura.node.stored.runs import amendments_of, stored_runs
+from murmura.protocols.run import RunSpec
+from murmura.protocols.run.judging import remedy
+from murmura.protocols.validation import ValidationHistory
+from murmura.swarm.answers.stored import stored_answers
+from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
+from murmura.swarm.state.inventory import StoredRun
+
+
+def export_last_run(
+    path: Path,
+    paths: Paths,
+    options: ExportOptions = AS_TRAINED,
+    *,
+    best: bool = False,
+    step: int | None = None,
+    also: Sequence[Path] = (),
+    force: bool = False,
+) -> dict[str, Any] | None:
+    """Export the named or last run from its checkpoints, or return None if it has none."""
+    last = addressed_run(paths)
+    runs = [run for run in stored_runs(paths.state_dir, also) if run.run_id == last]
+    is_guarded = step is None and not (best or force)
+    if is_guarded and runs and (collected := CollectedModel.find(runs[0])):
+        return _export_finished(path, runs, options, collected)
+    if not any(run.has_weights for run in runs):
+        return None
+    if is_guarded:
+        record = next(run.final for run in runs if run.has_weights)
+        recorded = record.sha256 if record else ""
+        options = replace(options, guard=guard_for(path, _only_run(runs), recorded))
+    # A host may have vanished after the last step, so that the run has to return to a copy.
+    may_return = any(run.copies and run.final is None for run in runs)
+    final = step is None and not may_return
+    return export_runs(path, runs, options, step=step, best=best, final=final)
+
+
+def _export_finished(
+    path: Path, runs: Sequence[StoredRun], options: ExportOptions, collected: CollectedModel
+) -> dict[str, Any]:
+    """Prefer the checkpoints, which convert to any format, to a copy of an earlier export."""
+    guard = guard_for(path, collected.run, collected.sha256, needs_final=True)
+    try:
+        return export_runs(path, runs, replace(options, guard=guard), final=True)
+    except NodeError as error:
+        if not collected.has_format_of(path, options):
+            hint = f"{collected.path} has the final model in another format"
+            raise NodeError(error.reason, "; ".join(filter(None, (hint, error.hint)))) from error
+    return collected.copy_to(path) | {"warnings": [f"this is a copy of {collected.path}"]}
+
+
+def export_file(path: Path, file: Path, state_dir: Path) -> dict[str, Any]:
+    """Export the model that one checkpoint belongs to, by its file or manifest."""
+    stem = file.resolve().with_suffix("")
+    for run in stored_runs(state_dir):
+        alone = replace(
+            run, checkpoints=[], copies=[], best={}, start=None, history=ValidationHistory()
+        )
+        for found in (run.checkpoints, run.abandoned, list(run.best.values())):
+            step = next((c.manifest.version for c in found if c.file.with_suffix("") == stem), None)
+            if step is None:
+                continue
+            best = {p: c for p, c in run.best.items() if c in found and p.validation.step == step}
+            if best:
+                return export_runs(path, [replace(alone, best=best)], best=True)
+            return export_runs(path, [replace(alone, checkpoints=found)], step=step)
+    raise NodeError(f"{file} is not an intact checkpoint", "`murmura checkpoints list` shows them")
+
+
+def export_abandoned(
+    path: Path, runs: Sequence[StoredRun], options: ExportOptions, step: int | None
+) -> dict[str, Any]:
+    """Export work that the node has left behind: that of `step`, or the latest."""
+    left = sorted({c.manifest.version for run in runs for c in run.abandoned})
+    if not left:
+        raise NodeError("this node has not left any work behind")
+    if step is not None and step not in left:
+        hint = f"it has these steps: {', '.join(map(str, left))}"
+        raise NodeError(f"this node has left no work behind at step {step}", hint)
+    history = ValidationHistory()  # the stored one is that of the surviving lineage
+    runs = [
+        replace(r, checkpoints=r.abandoned, copies=[], start=None, history=history)
+        for r in runs
+        if r.abandoned
+    ]
+    return export_runs(path, runs, options, step=left[-1] if step is None else step, abandoned=True)
+
+
+def export_runs(
+    path: Path,
+    runs: Sequence[StoredRun],
+    options: ExportOptions = AS_TRAINED,
+    *,
+    step: int | None = None,
+    best: bool = False,
+    final: bool = False,
+    abandoned: bool = False,
+) -> dict[str, Any]:
+    """Export from directories of one run, of which the first is this node's."""
+    spec = _only_run(runs)
+    from murmura.node.stored.exports.best import export_best  # these load torch
+    from murmura.node.stored.exports.checkpoints import export_checkpoints
+
+    runs = [run for run in runs if run.run_id == spec.run_id]
+    found = [checkpoint for run in runs for checkpoint in run.states]
+    warnings = []
+    histories = [run.history for run in runs]
+    folder = runs[0].folder
+    if diverged := [h.diverged_at for h in histories if h.diverged_at is not None]:
+        warnings.append(
+            f"training diverged at step {min(diverged):,}, so its checkpoints may be poor;"
+            f" {remedy(spec)}"
+        )
+    if best and spec.teaches_facts:
+        warnings.append(NEWEST_IS_BEST)
+        best = False
+    if best:
+        check_options(spec.mode, ["best"])
+        retained = {part: c for run in reversed(runs) for part, c in run.best.items()}
+        facts = export_best(path, spec, retained, histories, found, options)
+        warnings += facts["warnings"]
+    else:
+        refused = [item for run in runs for item in run.refused]
+        start = next((run.start for run in runs if run.start), None)
+        facts = export_checkpoints(
+            path, spec, found, step=step, options=options, final=final, refused=refused, start=start
+        )
+        warnings += facts.get("warnings", ())
+        warnings += histories[0].until(facts["step"]).warnings
+        if diverged and any(run.best for run in runs):
+            warnings += best_model_advice(spec, histories[0].best)
+        elif step is None and facts["step"] >= spec.training.steps and runs[0].best:
+            warnings += final_model_advice(spec, histories[0])
+    if not (best or diverged) and step is None and facts["step"] < spec.training.steps:
+        warnings.append(
+            f"this is step {facts['step']:,} of {spec.training.steps:,}, not the final model;"
+            " `murmura run` resumes the run or catches up with its peers"
+        )
+    credited = () if abandoned else read_ledger(folder).entries  # of the surviving lineage
+    is_scored = not (best or abandoned or options.merge == "original")
+    answers = stored_answers(folder, spec, facts["step"]) if is_scored else None
+    warnings += write_credits(path, spec, facts["step"], credited, answers)
+    store = amendments_of(folder, spec.run_id)
+    if store is not None and store.newest().phases != store.active().phases:
+        warnings.append("this model is from before the last amendment, which `murmura run` applies")
+    return facts | {"warnings": warnings}
+
+
+def _only_run(runs: Sequence[StoredRun]) -> RunSpec:
+    stored = {run.run_id for run in runs if run.has_weights}
+    # This node's copy of a run wins: it says where the base model is on this machine.
+    specs = {r.run_id: r.spec for r in reversed(runs) if r.run_id in stored and r.spec is not None}
+    if not specs:
+        raise NodeError("there is no checkpoint to export", "`murmura runs` lists the stored runs")
+    if len(specs) > 1:
+        known = ", ".join(sorted(f"{spec.name} ({spec.run_id.short})" for spec in specs.values()))
+        raise NodeError(
+            f"there are checkpoints of {len(specs)} runs here: {known}",
+            "choose one with `murmura checkpoints export PATH --run NAME`",
+        )
+    (spec,) = specs.values()
+    for run in runs:
+        if run.run_id in specs and run.spec and run.spec.phase_id != spec.phase_id:
+            hint = "start the nodes with `murmura run`"
+            raise NodeError(f"{run.folder} is at another amendment of the run", hint)
+    return spec

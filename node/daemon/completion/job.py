@@ -1,0 +1,190 @@
+"""`murmura run --export PATH --exit-when-done`."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from murmura.node.daemon.completion.service import Completion
+from murmura.node.daemon.participation.crediting import ask_members
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.daemon.training.service import TrainingService, training_of
+from murmura.node.errors import ConfigError, NodeError
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.machine.host.logs import DISPLAY
+from murmura.node.modes import info_of
+from murmura.node.stored.exports.destination import check_destination, exported_run
+from murmura.protocols.divergence import HALTED
+from murmura.protocols.run import RunSpec
+
+log = logging.getLogger(__name__)
+
+_POLL_S: Final = 1.0
+_EXPORT_RETRIES: Final = 3
+_RETRY_S: Final = 5.0
+_STUCK_S: Final = 900.0
+"""How long an error may keep an unattended node from training."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Job:
+    """What a node does at the end of its run, or of the last run in its queue."""
+
+    export: Path | None = None
+    """An absolute path."""
+    exits: bool = False
+    _is_done: bool = field(default=False, init=False)
+    _failure: NodeError | None = field(default=None, init=False)
+
+    def check(self, config: NodeConfig, run: RunSpec | None) -> None:
+        """Raise NodeError if the export is bound to fail. A joining node lacks the run at first."""
+        if config.follow:
+            raise ConfigError(
+                "--export and --exit-when-done are for one run, but this node follows a team",
+                "omit them, or add --no-follow",
+            )
+        if self.export is None:
+            return
+        if not (config.host or config.train):
+            raise ConfigError("a helper holds no model to export", "omit --export")
+        if run and not config.train and info_of(run.mode).only_trainers_export:
+            raise ConfigError(
+                f"in a {run.mode} run, only a node that trains can export",
+                "omit --export or --no-train",
+            )
+        check_destination(self.export, run)
+
+    def keep_earlier_export(self, run: RunSpec) -> None:
+        """A run that was queued after the export neither replaces it nor fails because of it."""
+        if self.export and exported_run(self.export) not in (None, run.run_id):
+            log.warning("%s keeps an earlier run's model; this run is not exported", self.export)
+            self.export = None
+
+    async def run(
+        self, participation: Participation, has_queue: Callable[[], bool] = lambda: False
+    ) -> None:
+        """Do the job, and ask the node to stop if it is to exit or cannot export."""
+        machine = participation.machine
+        await participation.joining.run_known.wait()
+        try:
+            await trio.to_thread.run_sync(self.check, machine.config, participation.local_run())
+        except NodeError as error:
+            self._fail(participation, error)
+            return
+        completion = machine.services.find(Completion)
+        assert completion is not None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._check_format, participation)
+            if self.exits:
+                nursery.start_soon(self._give_up_if_stuck, participation, completion)
+            while not await self._complete(participation, completion, has_queue):
+                while has_queue():  # noqa: ASYNC110 - polls
+                    await trio.sleep(_POLL_S)
+            nursery.cancel_scope.cancel()
+        if self.exits:
+            machine.lifecycle.drain("the run has finished")
+            return
+        while not has_queue():
+            await completion.wait_for_other_result()
+            await self._complete(participation, completion, has_queue)
+
+    def require_done(self) -> None:
+        """After the node has stopped, raise NodeError unless the job is complete."""
+        if self._failure is not None:
+            raise self._failure
+        if not self._is_done:
+            what = f"{self.export} was written" if self.export else "the run had finished"
+            raise NodeError(f"stopped before {what}", "the same command resumes the run")
+
+    def _fail(self, participation: Participation, error: NodeError) -> None:
+        self._failure = error
+        participation.machine.lifecycle.drain("the job cannot be completed")
+
+    async def _check_format(self, participation: Participation) -> None:
+        """Whether a model has a GGUF form is known only once its files are here."""
+        while participation.progress().step is None:  # noqa: ASYNC110 - polls
+            await trio.sleep(_POLL_S)
+        training = participation.machine.services.find(TrainingService)
+        if self.export and training:
+            try:
+                await training.check_format(self.export)
+            except NodeError as error:
+                self._fail(participation, error)
+
+    async def _complete(
+        self, participation: Participation, completion: Completion, has_queue: Callable[[], bool]
+    ) -> bool:
+        """Return False as soon as a run is queued: the team's service then ends this one."""
+
+        async def cancel_once_queued(scope: trio.CancelScope) -> None:
+            while not has_queue():  # noqa: ASYNC110 - polls
+                await trio.sleep(_POLL_S)
+            scope.cancel()
+
+        is_complete = False
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cancel_once_queued, nursery.cancel_scope)
+            if self.export is not None:
+                (await training_of(participation)).expect_result(self.export)
+            await completion.wait(partial(self._collect, participation))
+            is_complete = not has_queue()
+            nursery.cancel_scope.cancel()
+        return is_complete
+
+    async def _collect(self, participation: Participation) -> None:
+        self._failure = None
+        try:
+            if self.export is not None:
+                await _export_patiently(participation, self.export)
+        except NodeError as error:  # members still get their time
+            log.error("the export has failed: %s", error.reason)
+            self._failure = error
+        self._is_done = True
+
+    async def _give_up_if_stuck(self, participation: Participation, completion: Completion) -> None:
+        """Waiting for members is no error, however long it takes."""
+        step = None
+        since_s = trio.current_time()
+        while participation.machine.lifecycle.takes_work:
+            progress = participation.progress()
+            is_due = not (progress.finished or completion.is_amending)
+            problem = _problem(participation) if is_due else ""
+            if not problem or progress.step != step:
+                step = progress.step
+                since_s = trio.current_time()
+            is_final = progress.waiting_for == HALTED or trio.current_time() - since_s > _STUCK_S
+            if problem and is_final:
+                self._fail(participation, NodeError(f"the run cannot finish: {problem}"))
+            await trio.sleep(_POLL_S)
+
+
+def _problem(participation: Participation) -> str:
+    services = participation.machine.services.members
+    errors = (service.last_error for service in services if not service.up)
+    return next(filter(None, (*participation.progress().problems, *errors)), "")
+
+
+async def _export_patiently(participation: Participation, path: Path) -> None:
+    """A stage or an expert may be moving between members. Raises NodeError."""
+    for _ in range(_EXPORT_RETRIES):
+        try:
+            return await _export(participation, path)
+        except NodeError as error:
+            log.warning("retrying the export: %s", error.reason)
+            await trio.sleep(_RETRY_S)
+    return await _export(participation, path)
+
+
+async def _export(participation: Participation, path: Path) -> None:
+    training = await training_of(participation)
+    await trio.to_thread.run_sync(check_destination, path, participation.local_run())
+    await ask_members(participation)  # for the list of contributors
+    for warning in await training.collect(path):
+        log.warning("%s", warning)
+    log.info("exported: %s", path, extra=DISPLAY)

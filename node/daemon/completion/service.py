@@ -1,0 +1,216 @@
+"""The service that drives `protocols.completion`, in any mode."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Final
+
+import trio
+
+from murmura.node.daemon.amendments.service import Amendments
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.daemon.training.service import TrainingService
+from murmura.node.machine.host.logs import DISPLAY
+from murmura.node.modes import info_of
+from murmura.protocols.completion import (
+    REQUEST,
+    SERVICE,
+    Barriers,
+    Report,
+    models_differ,
+    report_untrusted,
+)
+from murmura.protocols.divergence import HALTED
+from murmura.protocols.formats import Format, flag
+from murmura.protocols.ids import PeerID
+from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.shown import counted, duration
+from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
+from murmura.swarm.calls.endpoints import SHORT, Endpoints
+from murmura.swarm.calls.rpc import Rpc
+from murmura.swarm.public_rpcs import BRIEF, STATUS
+
+log = logging.getLogger(__name__)
+
+_POLL_S: Final = 1.0
+_IDLE_POLL_S: Final = 10.0
+"""For a node that does not train, which has to ask throughout the run."""
+COMPLETION: Final = Rpc(SERVICE, flag(REQUEST, {}), Format(report_untrusted), timeout_s=20.0)
+"""Patient, because a member does not answer while it loads torch."""
+_ASKED_MAX: Final = 64
+
+
+class Completion:
+    """Tells members whether this node needs them. It asks them only during `wait`."""
+
+    name = SERVICE
+
+    def __init__(self, participation: Participation) -> None:
+        machine = self._machine = participation.machine
+        self._participation = participation
+        self._is_collecting = False
+        self._collected = ""
+        """The hash of the model that was collected last."""
+        self._reports: dict[PeerID, Report] = {}
+        self._barriers = self._new_barriers()
+        self._endpoints = Endpoints(
+            machine.host,
+            participation.membership.run_id,
+            run_key=participation.membership.run_key,
+            guard=machine.guard,
+            rates=machine.rates,
+            limits=SHORT,
+        )
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        await self._endpoints.open(COMPLETION.serve(self._answer))
+        task_status.started()
+        await trio.sleep_forever()
+
+    async def drain(self, deadline_s: float) -> None:
+        """Nothing to drain."""
+
+    def status(self) -> dict[str, Any]:
+        return {"awaited": sorted(map(str, self._barriers.awaited))}
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether this node's own training is over, with no amendment pending."""
+        return bool(self._participation.progress().finished) and not self.is_amending
+
+    @property
+    def is_amending(self) -> bool:
+        amendments = self._machine.services.find(Amendments)
+        return amendments is not None and bool(amendments.status()["pending"])
+
+    @property
+    def final_sha256(self) -> str:
+        training = self._machine.services.find(TrainingService)
+        return training.final_sha256 if training else ""
+
+    async def wait_for_other_result(self) -> None:
+        """After `wait`, return once this node has adopted another final model."""
+        while not self._has_other_result:  # noqa: ASYNC110 - polls
+            await trio.sleep(_POLL_S)
+
+    @property
+    def _has_other_result(self) -> bool:
+        return models_differ(self._collected, self.final_sha256)
+
+    async def wait(self, collect: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Return once the run is over, and connected members have had time to get its result.
+
+        Args:
+          collect: called while the members are still online.
+        """
+        while not await self._pass_barriers(collect):  # noqa: ASYNC110 - polls
+            await trio.sleep(_POLL_S)
+        if awaited := self._barriers.awaited:
+            names = ", ".join(sorted(map(self._participation.names.name_of, awaited)))
+            log.warning("no longer waiting for members that may lack the final model: %s", names)
+        await self._wait_for_own_stage()
+
+    async def _wait_for_own_stage(self) -> None:
+        """With a full disk, a stage's final state is only in its hosts' memory."""
+        run = self._participation.run
+        checkpoints = self._participation.checkpoints
+        if not (checkpoints.unwritten and info_of(run.mode).stages(run)):
+            return
+        wait_s = self._machine.config.finish_wait_s
+        log.warning("waiting up to %s for room to store this node's stage", duration(wait_s))
+        with trio.move_on_after(wait_s):
+            while checkpoints.unwritten:  # noqa: ASYNC110 - polls
+                await trio.sleep(_POLL_S)
+
+    async def _pass_barriers(self, collect: Callable[[], Awaitable[None]] | None) -> bool:
+        """Return False as soon as this node turns out not to be at the end."""
+        self._is_collecting = True
+        self._barriers = self._new_barriers()
+        if not await self._until(self._barriers.may_collect):
+            return False
+        before = self.final_sha256
+        if collect is not None:
+            await collect()
+        self._collected = before or self.final_sha256
+        self._is_collecting = False
+        return await self._until(self._barriers.may_leave) and not self._has_other_result
+
+    async def _until(self, is_open: Callable[[float, Report, dict[PeerID, Report]], bool]) -> bool:
+        has_told = False
+        while self._may_end:
+            await self._ask_members()
+            if self._may_end and is_open(trio.current_time(), self._report(), self._reports):
+                return True
+            awaited = self._barriers.awaited
+            if awaited and not has_told:
+                has_told = True
+                log.info(
+                    "waiting up to %s for %s to get the final model",
+                    duration(self._machine.config.finish_wait_s),
+                    counted(len(awaited), "member"),
+                    extra=DISPLAY,
+                )
+            await trio.sleep(_POLL_S if awaited or self.is_finished else _IDLE_POLL_S)
+        return False
+
+    @property
+    def _may_end(self) -> bool:
+        if not (self._is_active and self._participation.training) or self.is_amending:
+            return False
+        return self.is_finished or not self._machine.config.train
+
+    @property
+    def _is_active(self) -> bool:
+        lifecycle = self._machine.lifecycle
+        return lifecycle.takes_work and lifecycle.snapshot.state is not LifecycleState.PAUSED
+
+    def _new_barriers(self) -> Barriers:
+        config = self._machine.config
+        return Barriers(config.finish_wait_s, trains=config.train)
+
+    def _report(self) -> Report:
+        run = self._participation.membership.spec
+        training = self._machine.services.find(TrainingService)
+        is_active = self._is_active and self._participation.progress().waiting_for != HALTED
+        is_training = self._machine.config.train and not self.is_finished
+        is_replicating = training is not None and training.is_replicating()
+        return Report(
+            phase=run.phase_id if run else None,
+            finished=self.is_finished,
+            working=is_active and (is_training or is_replicating),
+            collecting=is_active and self._is_collecting,
+            final=self.final_sha256,
+        )
+
+    @COMPLETION.handler
+    async def _answer(self, incoming: Incoming, wants_final: bool) -> Answer:
+        answer = COMPLETION.answer(self._report())
+        if not wants_final:
+            del answer.message["final"]
+        return answer
+
+    async def _ask_members(self) -> None:
+        """A member that is connected but silent keeps its last report."""
+        connected = await self._machine.host.peers()
+        peers = sorted(connected, key=lambda peer: peer not in self._reports)[:_ASKED_MAX]
+        self._reports = {peer: self._reports[peer] for peer in peers if peer in self._reports}
+        async with trio.open_nursery() as nursery:
+            for peer in peers:
+                nursery.start_soon(self._ask, peer)
+
+    async def _ask(self, peer: PeerID) -> None:
+        caller = self._participation.caller
+        with suppress(*CALL_FAILURES):
+            self._reports[peer] = await COMPLETION.ask(caller, peer, request=True)
+            return
+        with suppress(*CALL_FAILURES):  # an earlier release tells only its step
+            status = await STATUS.ask(caller, peer, BRIEF, timeout_s=COMPLETION.timeout_s)
+            run = self._participation.run
+            if status.run == run.run_id:
+                is_at_end = (status.step or 0) >= run.training.steps
+                is_working = not is_at_end and status.state != LifecycleState.PAUSED
+                self._reports[peer] = Report(
+                    phase=run.phase_id, finished=is_at_end, working=is_working
+                )

@@ -1,0 +1,129 @@
+"""The service that drives `protocols.presence`, and decides what members learn of a problem."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from typing import Any, Final
+
+import trio
+
+from murmura.node.daemon.monitoring.status import unhealthy_reasons
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.machine.reachability.connections import LAST_PING_S
+from murmura.protocols.formats import EMPTY, plain
+from murmura.protocols.ids import PeerID
+from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.presence import PROBLEM_MAX, SERVICE, PresenceTable, SelfReport, Update
+from murmura.protocols.shown import shown
+from murmura.swarm.calls import CALL_FAILURES, Incoming
+from murmura.swarm.calls.endpoints import SHORT, Endpoints
+from murmura.swarm.calls.rpc import Rpc
+
+PRESENCE: Final = Rpc(SERVICE, plain(Update), EMPTY, timeout_s=20.0)
+WITHHELD: Final = "a problem, which `murmura status` explains on its machine"
+_TICK_S: Final = 2.0
+_FAREWELL_S: Final = 3.0
+_FAREWELL_POLL_S: Final = 0.05
+_PATH: Final = re.compile(r"""(?<![\w/])~?/[^\s,;:'"`)]+""")
+
+
+class Presence:
+    """Exchanges reports with the connected members, also during a pause."""
+
+    name = SERVICE
+
+    def __init__(self, participation: Participation) -> None:
+        machine = self._machine = participation.machine
+        self._participation = participation
+        self.table = PresenceTable()
+        self._endpoints = Endpoints(
+            machine.host,
+            participation.membership.run_id,
+            run_key=participation.membership.run_key,
+            guard=machine.guard,
+            rates=machine.rates,
+            limits=SHORT,
+        )
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        machine = self._machine
+        await self._endpoints.open(PRESENCE.serve(self._answer))
+        task_status.started()
+        async with trio.open_nursery() as nursery:
+            while True:
+                self.table.connected(trio.current_time(), set(await machine.host.peers()))
+                machine.lifecycle.others_left = self.table.others_left
+                self._send_updates(nursery)
+                peer = self.table.take_ping(trio.current_time())
+                if peer is not None and not machine.rates.is_exhausted:
+                    nursery.start_soon(self._ping, peer)
+                await trio.sleep(_TICK_S)
+
+    async def drain(self, deadline_s: float) -> None:
+        """Tell the members if this node leaves for good, so that the last one is not isolated."""
+        if not self._participation.is_leaving:
+            return
+        with trio.move_on_after(min(deadline_s, _FAREWELL_S)):
+            async with trio.open_nursery() as nursery:
+                self._send_updates(nursery)
+                while self.table.is_sending:
+                    await trio.sleep(_FAREWELL_POLL_S)
+                    self._send_updates(nursery)
+                nursery.cancel_scope.cancel()
+
+    def status(self) -> dict[str, Any]:
+        return {
+            "reports": [
+                {"peer_id": str(peer), "state": report.state, "problem": report.problem or None}
+                for peer, report in self.table.reports.items()
+            ],
+            "absent": [{"peer_id": str(peer)} for peer in self.table.absent],
+            "responding": self.table.responding,
+            "others_left": self.table.others_left,
+        }
+
+    def own_report(self) -> SelfReport:
+        participation = self._participation
+        lifecycle = self._machine.lifecycle
+        has_left = participation.is_leaving and not (lifecycle.takes_work or lifecycle.starts_again)
+        state = LifecycleState.LEFT if has_left else lifecycle.snapshot.state
+        skipped = participation.skip_reason and f"skipping this run: {participation.skip_reason}"
+        problem = skipped or next(iter(unhealthy_reasons(participation)), "")
+        run = participation.membership.spec
+        is_private = participation.membership.run_key is not None
+        may_quote = is_private and run is not None and not run.has_own_data
+        return SelfReport(
+            name=self._machine.config.name,
+            state=state.value,
+            problem=problem and (for_members(problem) if may_quote else WITHHELD),
+        )
+
+    def _send_updates(self, nursery: trio.Nursery) -> None:
+        for peer, update in self.table.take_updates(trio.current_time(), self.own_report()).items():
+            nursery.start_soon(self._send, peer, update)
+
+    async def _send(self, peer: PeerID, update: Update) -> None:
+        arrived = False
+        try:
+            with suppress(*CALL_FAILURES):
+                await PRESENCE.ask(self._participation.caller, peer, update)
+                arrived = True
+        finally:
+            self.table.sent(peer, arrived=arrived)
+
+    async def _ping(self, peer: PeerID) -> None:
+        self.table.pinged(peer, answered=await self._machine.network.ping(peer, LAST_PING_S))
+
+    @PRESENCE.handler
+    async def _answer(self, incoming: Incoming, update: Update) -> None:
+        self.table.received(incoming.peer, update)
+        self._machine.lifecycle.others_left = self.table.others_left
+        if update.report:
+            self._participation.names.learn({incoming.peer: update.report.name})
+
+
+def for_members(problem: str) -> str:
+    """Return a problem as one bounded line without absolute paths, which may name the user."""
+    line = shown(_PATH.sub("PATH", " ".join(problem.split())))
+    return line if len(line) <= PROBLEM_MAX else f"{line[: PROBLEM_MAX - 3]}..."

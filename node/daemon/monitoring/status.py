@@ -1,0 +1,219 @@
+"""The data behind `murmura status`. The keys are a stable interface: add keys, never rename them.
+
+Key names include units, and times are UTC. Everything comes from memory, so a response takes a
+millisecond however busy the node is.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+from collections.abc import Iterator
+from typing import Any, Final
+
+import trio
+
+from murmura.node.daemon.amendments.service import Amendments
+from murmura.node.daemon.monitoring.liveness import alive_problem
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.daemon.training.mode_duty import DutyService
+from murmura.node.daemon.training.service import FINAL_EVALUATION
+from murmura.node.machine.host.logs import utc_text
+from murmura.node.machine.machine import Machine
+from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.replies import SOFTWARE_VERSION
+from murmura.protocols.shown import counted
+from murmura.swarm.mode import Progress
+from murmura.swarm.system.readings import descriptors_open
+
+SCHEMA_VERSION: Final = 1
+"""Incremented when a key changes meaning or is removed, but not when one is added."""
+JOINING_IS_FINE_S: Final = 60.0
+"""A node that has been looking for peers for longer than this is reported unhealthy."""
+
+
+def build_status(participation: Participation, *, now_unix_s: float) -> dict[str, Any]:
+    """Return the whole status of a running node."""
+    machine = participation.machine
+    problems = unhealthy_reasons(participation)
+    alone_s = machine.lifecycle.alone_seconds
+    return {
+        "schema_version": SCHEMA_VERSION,
+        "time": utc_text(now_unix_s),
+        "healthy": not problems,
+        "unhealthy_reasons": problems,
+        "node": {
+            "peer_id": str(machine.peer_id),
+            "name": machine.config.name or None,
+            "version": SOFTWARE_VERSION,
+            "pid": os.getpid(),
+            "started": utc_text(machine.started_unix_s),
+            "uptime_seconds": round(trio.current_time() - machine.started_s, 1),
+            "addresses": list(machine.host.addresses()),
+            "state_dir": str(machine.paths.state_dir),
+        },
+        "life": _lifecycle(machine, now_unix_s),
+        "run": _run(participation),
+        "computing": _computing(machine),
+        "network": {
+            "peers": machine.lifecycle.snapshot.peers,
+            "names": {str(peer): name for peer, name in participation.names.known.items()},
+            "alone_since": None if alone_s is None else utc_text(now_unix_s - alone_s),
+            "transport": machine.network.transport_status(),
+            "reachable": machine.reach.way.value if machine.reach.way else None,
+            "reachable_through": machine.reach.relays,
+            "no_way_in": machine.reach.no_way_in,
+            "relayed_peers": sorted(map(str, machine.network.relayed_peers())),
+            "relay": machine.relay.status(),
+            "clock_skew_seconds": None
+            if machine.skew.seconds is None
+            else round(machine.skew.seconds, 3),
+            "streams_served": machine.guard.streams_open,
+            "streams_refused": machine.guard.streams_refused,
+            "bytes_held": machine.guard.bytes_held,
+            "sent_bytes": machine.rates.sent_bytes,
+            "received_bytes": machine.rates.received_bytes,
+            "faults": sum(machine.guard.faults().values()),
+            "http": None if machine.http is None else machine.http.status(),
+        },
+        "resources": _resources(participation),
+        "limits": _limits(machine),
+        "services": {member.service.name: member.status() for member in machine.services.members},
+    }
+
+
+def unhealthy_reasons(participation: Participation) -> list[str]:
+    """Return the reasons why this node needs attention; empty if healthy (protocols.health).
+
+    Used for status, exit codes and logs. The watchdog is less strict: see node.daemon.monitoring.liveness.
+    """
+    machine = participation.machine
+    progress = participation.progress()
+    is_scoring = progress.waiting_for == FINAL_EVALUATION
+    amendments = machine.services.find(Amendments)
+    holding = machine.services.find(DutyService)
+    reasons = [
+        reason
+        for reason in (
+            None if progress.finished or is_scoring else _peers_problem(machine),
+            alive_problem(machine),
+            machine.memory.reason,
+            machine.skew.problem,
+            machine.duplicate.problem,
+            machine.lifecycle.delay,
+            participation.checkpoints.problem,
+            machine.banning.problem,
+            participation.allowlist.problem,
+            holding.duty.problem if holding else None,
+            amendments.problem if amendments else None,
+        )
+        if reason
+    ]
+    reasons += progress.problems
+    reasons += filter(None, [participation.health.problem(trio.current_time())])
+    reasons += [
+        f"service {member.service.name} is down: {member.last_error}"
+        for member in machine.services.members
+        if not member.up and member.last_error
+    ]
+    return reasons
+
+
+def _peers_problem(machine: Machine) -> str | None:
+    state = machine.lifecycle.snapshot.state
+    if state is LifecycleState.ISOLATED:
+        return f"isolated: {_peers_text(machine)}; see services.joining.dialled"
+    if state is LifecycleState.JOINING and machine.lifecycle.since_seconds > JOINING_IS_FINE_S:
+        return f"joining for {machine.lifecycle.since_seconds:.0f} s; see services.joining.dialled"
+    return None
+
+
+def one_line(participation: Participation) -> str:
+    """Summarize for the heartbeat and for `systemctl status`."""
+    snapshot = participation.machine.lifecycle.snapshot
+    problems = unhealthy_reasons(participation)
+    unhealthy = f"; unhealthy: {'; '.join(problems)}" if problems else ""
+    training = "".join(f", {fact}" for fact in _training_facts(participation.progress()))
+    return f"{snapshot.state} ({snapshot.reason}), {_peers_text(participation.machine)}{training}{unhealthy}"
+
+
+def _peers_text(machine: Machine) -> str:
+    """Describe the peer count, or how long the node has been alone."""
+    alone_s = machine.lifecycle.alone_seconds
+    if alone_s is None:
+        return counted(machine.lifecycle.snapshot.peers, "peer")
+    return f"alone since {utc_text(machine.clock.unix_s() - alone_s)}"
+
+
+def _training_facts(progress: Progress) -> Iterator[str]:
+    """Yield the known training progress as readable phrases."""
+    if progress.step is not None:
+        yield f"step {progress.step}" + (f" of {progress.steps}" if progress.steps else "")
+    if progress.loss is not None:
+        yield f"loss {progress.loss:.4g}"
+    if progress.finished:
+        yield "finished: `murmura export PATH` writes the model"
+    elif progress.samples_per_second is not None:
+        yield f"{progress.samples_per_second:.4g} samples/s"
+
+
+def _lifecycle(machine: Machine, now_unix_s: float) -> dict[str, Any]:
+    snapshot = machine.lifecycle.snapshot
+    since_seconds = machine.lifecycle.since_seconds
+    return {
+        "state": snapshot.state.value,
+        "reason": snapshot.reason,
+        "since": utc_text(now_unix_s - since_seconds),
+        "since_seconds": round(since_seconds, 1),
+        "saving": machine.overtime.is_saving(),
+        "delay": machine.lifecycle.delay or None,
+    }
+
+
+def _computing(machine: Machine) -> dict[str, Any] | None:
+    task = machine.long_task()
+    return None if task is None else dataclasses.asdict(task) | {"seconds": round(task.seconds, 1)}
+
+
+def _run(participation: Participation) -> dict[str, Any]:
+    membership = participation.membership
+    return {
+        "run_id": str(membership.run_id),
+        "name": membership.spec.name if membership.spec else None,
+        "mode": membership.spec.mode if membership.spec else None,
+        "private": membership.run_key is not None,
+        "seconds_left": None
+        if participation.curves.seconds_left is None
+        else round(participation.curves.seconds_left),
+    }
+
+
+def _resources(participation: Participation) -> dict[str, Any]:
+    machine = participation.machine
+    lag = machine.lag.read()
+    usage = machine.usage
+    training = participation.training
+    return {
+        "memory_bytes": usage.memory_bytes if usage else None,
+        "cpu_seconds": round(usage.cpu_seconds, 2) if usage else None,
+        "processes": usage.processes if usage else None,
+        "descriptors": descriptors_open(),
+        "loop_lag_p50_ms": round(lag.p50_ms, 3),
+        "loop_lag_p99_ms": round(lag.p99_ms, 3),
+        "loop_lag_max_ms": round(lag.max_ms, 3),
+        "loop_lag_samples": lag.samples,
+        "stalled_seconds": round(machine.stalled_seconds(), 1),
+        "task_seconds": round(training.task_seconds, 1) if training else 0.0,
+    }
+
+
+def _limits(machine: Machine) -> dict[str, Any]:
+    config = machine.config
+    return {
+        "threads": config.compute_threads,
+        "nice": config.nice,
+        "descriptors_max": machine.descriptors_max,
+        "memory_max_bytes": None if config.memory_max_mb is None else config.memory_max_mb << 20,
+        "upload_mbit_s": config.upload_mbit_s,
+        "download_mbit_s": config.download_mbit_s,
+    }

@@ -1,0 +1,185 @@
+"""The service that stores the ledger of contributions and completes it from members' reports."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import aclosing
+from pkgutil import resolve_name
+from typing import Any, Final
+
+import trio
+
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.errors import NodeError
+from murmura.node.modes import info_of
+from murmura.node.stored.history.contributions import (
+    read_history,
+    read_ledger,
+    unit_of,
+    write_history,
+    write_ledger,
+)
+from murmura.protocols.contributions.ledger import LedgerState, Terms
+from murmura.protocols.contributions.report import REPORTED_MAX, Report, summarize
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run.public import (
+    DetailedStatus,
+)
+from murmura.swarm.public_rpcs import DETAILED, STATUS
+
+log = logging.getLogger(__name__)
+
+_TICK_S: Final = 1.0
+_SAVE_EVERY_S: Final = 10.0
+_ASK_EVERY_S: Final = 60.0
+_TIMEOUT_S: Final = 3.0
+_ASKED_MAX: Final = 3
+
+
+def terms_of(participation: Participation) -> Terms:
+    run = participation.run
+    stepping = info_of(run.mode).stepping(run)
+    shares_steps = stepping != "independent"
+    return Terms(
+        me=participation.peer_id,
+        stepping=stepping,
+        batch=run.training.batch,
+        steps=run.training.steps,
+        phase=run.amendment.number if run.amendment and shares_steps else 0,
+        first_step=run.origin.step if shares_steps else run.first_step,
+        origin=run.origin.number if shares_steps else 0,
+    )
+
+
+class Crediting:
+    name = "contributions"
+
+    def __init__(self, participation: Participation) -> None:
+        self._participation = participation
+        self._machine = participation.machine
+        self._saved = LedgerState()
+        self._problem: str | None = None
+        self._switched = trio.Event()
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        participation = self._participation
+        task_status.started()
+        await participation.joining.run_known.wait()
+        if not participation.ledger.is_open:  # not in a thread: training must find it open
+            self._saved = read_ledger(participation.membership.folder)
+            participation.ledger.open(
+                terms_of(participation), self._saved, read_history(participation.membership.folder)
+            )
+        participation.ledger.on_switch = self._note_switch
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._keep_saving)
+            nursery.start_soon(self._keep_asking)
+            while True:
+                self._publish()
+                await trio.sleep(_TICK_S)
+
+    async def drain(self, deadline_s: float) -> None:
+        """The ledger is saved after training has stopped."""
+
+    def status(self) -> dict[str, Any]:
+        report = self._participation.contributions
+        return summarize(report.entries, report.unit) | {"problem": self._problem}
+
+    def _note_switch(self) -> None:
+        """Members must not get the old table from a node that is on their lineage."""
+        self._publish_table()
+        self._switched.set()
+
+    def _publish(self) -> None:
+        self._participation.ledger.advance(self._participation.progress().step or 0)
+        self._publish_table()
+
+    def _publish_table(self) -> None:
+        participation = self._participation
+        participation.ledger.rename(
+            participation.names.known | {self._machine.peer_id: self._machine.config.name}
+        )
+        participation.contributions = Report(
+            name=self._machine.config.name,
+            unit=unit_of(participation.run),
+            entries=participation.ledger.entries()[:REPORTED_MAX],
+        )
+
+    async def _keep_saving(self) -> None:
+        while True:
+            try:
+                with trio.move_on_after(_SAVE_EVERY_S):
+                    await self._switched.wait()
+                self._switched = trio.Event()
+            finally:  # also on shutdown
+                with trio.CancelScope(shield=True):
+                    await self._save()
+
+    async def _save(self) -> None:
+        self._publish()
+        state = self._participation.ledger.state()
+        if state == self._saved:
+            return
+        folder = self._participation.membership.folder
+        history = self._participation.ledger.history()
+        try:
+            await trio.to_thread.run_sync(write_history, folder, history)
+            await trio.to_thread.run_sync(write_ledger, folder, state)
+        except NodeError as error:
+            log.warning("contributions not saved: reason=%s", error.reason)
+            self._problem = error.reason
+        else:
+            self._saved = state
+            self._problem = None
+
+    async def _keep_asking(self) -> None:
+        """Ask often after the membership or the lineage changes or the run finishes, and then back off."""
+        before = None
+        pause_s = _TICK_S
+        due_s = 0.0
+        while True:
+            await trio.sleep(_TICK_S)
+            progress = self._participation.progress()
+            now = (
+                progress.in_run,
+                progress.peers,
+                progress.finished,
+                self._participation.ledger.switches,
+            )
+            if now != before:
+                before = now
+                pause_s = _TICK_S
+                due_s = 0.0
+            if progress.step is not None and trio.current_time() >= due_s:
+                await ask_members(self._participation)
+                pause_s = min(_ASK_EVERY_S, 2 * pause_s)
+                due_s = trio.current_time() + pause_s
+
+
+async def ask_members(participation: Participation) -> None:
+    """Complete the ledger from the reports of a few members."""
+    machine = participation.machine
+    if not participation.ledger.is_open:
+        return
+    statuses = {m.service.name: m.service.status() for m in machine.services.members}
+    listed = {row["peer_id"] for status in statuses.values() for row in status.get("members", ())}
+    members = sorted(listed - {str(machine.peer_id)})
+    asked = [
+        PeerID.from_text(m) for m in machine.rng.sample(members, min(_ASKED_MAX, len(members)))
+    ]
+    switches = participation.ledger.switches
+    if same_lineage := info_of(participation.run.mode).same_lineage:
+        section = statuses.get(participation.run.mode, {})
+        async with aclosing(participation.phase_caller()) as caller:
+            asked = await resolve_name(same_lineage)(
+                caller, asked, section, participation.progress().role
+            )
+    replies = await STATUS.ask_all(participation.caller, asked, DETAILED, timeout_s=_TIMEOUT_S)
+    reports = {
+        peer: status.contributions
+        for peer, status in replies.items()
+        if status.run == participation.membership.run_id and isinstance(status, DetailedStatus)
+    }
+    if switches == participation.ledger.switches:
+        participation.ledger.advance(participation.progress().step or 0)
+        participation.ledger.merge_untrusted(reports)

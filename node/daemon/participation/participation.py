@@ -1,0 +1,103 @@
+"""The side of a node that belongs to its run."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from murmura.node.daemon.files.transfers import Transfers
+from murmura.node.daemon.joining.joining import Joining
+from murmura.node.daemon.joining.names import Names
+from murmura.node.daemon.participation.curves import Curves
+from murmura.node.daemon.security.allowlist import Allowlist
+from murmura.node.daemon.security.evidence import EvidenceService
+from murmura.node.machine.machine import Machine
+from murmura.node.services import Trains
+from murmura.node.stored.checkpoints.service import Checkpoints
+from murmura.node.stored.history.timeline import Timeline
+from murmura.node.stored.run.begun import StartMarker
+from murmura.node.stored.run.join_command import JoinCommand, join_command
+from murmura.node.stored.run.membership import Membership
+from murmura.node.stored.run_file.file_places import with_model_folder
+from murmura.protocols.contributions.ledger import Ledger
+from murmura.protocols.contributions.report import Report
+from murmura.protocols.frames import Limits
+from murmura.protocols.health import Health
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import RunSpec
+from murmura.swarm.calls import Caller
+from murmura.swarm.calls.endpoints import Endpoints
+from murmura.swarm.mode import Progress
+
+
+@dataclass(slots=True, kw_only=True)
+class Participation:
+    """A machine's part in one run. Each piece of state has one owner and is not duplicated."""
+
+    machine: Machine
+    membership: Membership
+    caller: Caller
+    """For the services of the run. Those of a mode belong to a phase: see `phase_caller`."""
+    joining: Joining
+    names: Names
+    allowlist: Allowlist
+    """The admitted peers, in a restricted run."""
+    transfers: Transfers
+    checkpoints: Checkpoints
+
+    new_epoch: bool = False
+    """The operator allows resuming without a quorum, for this start only."""
+    skip_reason: str = ""
+    """Why this node is only a helper in a later run of its team."""
+    begun: StartMarker | None = None
+    """None until the run is known."""
+    evidence: EvidenceService | None = None
+    """In a verified run, once it is running. It starts before training, which a pause may delay."""
+    is_leaving: bool = False
+    """`murmura leave` is in progress, so other leavers must not rely on this node."""
+    had_finished: bool = False
+    """Training was finished when the node drained. A mode that has ended no longer tells."""
+
+    health: Health = field(default_factory=Health)
+    curves: Curves = field(default_factory=Curves)
+    timeline: Timeline = field(default_factory=Timeline)
+    ledger: Ledger = field(default_factory=Ledger)
+    contributions: Report = field(default_factory=Report)
+    """The ledger's table as of the last second, so that answering a request is cheap."""
+
+    @property
+    def peer_id(self) -> PeerID:
+        return self.machine.peer_id
+
+    @property
+    def run(self) -> RunSpec:
+        """The run. Raises NodeError before it is known: wait for `joining.run_known`."""
+        return self.membership.run
+
+    @property
+    def training(self) -> Trains | None:
+        """The service that trains or helps, once it exists. It may be restarting."""
+        return self.machine.services.training
+
+    def progress(self) -> Progress:
+        """The training progress; empty before training starts."""
+        return training.progress() if (training := self.training) else Progress()
+
+    def local_run(self) -> RunSpec:
+        """Return the run with its model's path on this machine."""
+        return with_model_folder(self.run, self.machine.config.model, self.membership.folder)
+
+    def join_command(self) -> JoinCommand:
+        return join_command(self.membership, self.machine.config, self.transfers.data_place)
+
+    def phase_caller(self, limits: Limits | None = None) -> Caller:
+        return self.machine.new_caller(self.run.phase_id, self.membership.run_key, limits)
+
+    def phase_endpoints(self, limits: Limits) -> Endpoints:
+        return Endpoints(
+            self.machine.host,
+            self.run.phase_id,
+            run_key=self.membership.run_key,
+            guard=self.machine.guard,
+            rates=self.machine.rates,
+            limits=limits,
+        )

@@ -1,0 +1,1 @@
+"""A run's access control: the allowlist, and evidence of misbehavior."""

@@ -1,0 +1,289 @@
+"""The service that drives `protocols.team.member`. It works before a node has joined its run."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final, assert_never
+
+import trio
+
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.daemon.team.founding import announcement_of, complete_run
+from murmura.node.errors import ConfigError
+from murmura.node.machine.host.identity import verify_signature
+from murmura.node.machine.host.logs import DISPLAY
+from murmura.node.stored.amendments.store import Store, inherit_access
+from murmura.node.stored.team.store import ADDRESSES_MAX, Entered, Queued, RunSettings, Team, Teams
+from murmura.protocols.amendments.chain import BYTES_MAX, Chain, Signed
+from murmura.protocols.core import ContactsFound, Received, Send
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.formats import plain
+from murmura.protocols.frames import Limits
+from murmura.protocols.handshake import check_hello, protocol_of
+from murmura.protocols.ids import PeerID
+from murmura.protocols.invite import check_address, invite_from_text
+from murmura.protocols.ports import PeerUnreachableError
+from murmura.protocols.replies import ErrorReply, Hello
+from murmura.protocols.run import run_from_canonical_bytes_untrusted
+from murmura.protocols.shown import shown
+from murmura.protocols.team.announcement import Announcement, content_of, team_key
+from murmura.protocols.team.member import (
+    SERVICE,
+    Effect,
+    Enter,
+    Event,
+    Founded,
+    Keep,
+    Member,
+    Question,
+    Reply,
+)
+from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Service
+from murmura.swarm.calls.rpc import Rpc
+
+log = logging.getLogger(__name__)
+
+_LOOK_S: Final = 2.0
+_DIAL_S: Final = 10.0
+TEAM: Final = Rpc(SERVICE, plain(Question), plain(Reply), timeout_s=60.0)
+_LIMITS: Final = Limits(header_bytes_max=BYTES_MAX + 4096, body_bytes_max=0, tensors_max=0)
+
+
+class TeamService:
+    """A node that does not follow still passes announcements on. Survives restarts of its task."""
+
+    name = SERVICE
+
+    def __init__(self, participation: Participation) -> None:
+        self._participation = participation
+        self._machine = machine = participation.machine
+        self._membership = membership = participation.membership
+        self._host = participation.allowlist.host  # this node's allowlist may be outdated
+        self._teams = Teams(machine.paths)
+        self._team = self._teams.of_run(membership.run_id)
+        entered = self._team.entered if self._team else None
+        is_here = entered is not None and content_of(entered.announcement).run == membership.run_id
+        self._follows = machine.config.follow or bool(is_here and entered and entered.is_founder)
+        self._core = Member(
+            membership.run_id,
+            self._team.newest if self._team else None,
+            follows=self._follows,
+            owner=lambda: chain.owner if (chain := self._amendments()) else None,
+            refuses=participation.allowlist.refuses,
+            verify=verify_signature,
+        )
+        self._caller = Caller(
+            self._host,
+            hello=Hello(run=membership.run_id),
+            run_key=team_key(membership.run_key) or None,
+            guard=machine.guard,
+            rates=machine.rates,
+            limits=_LIMITS,
+        )
+        self._queued: tuple[Queued, ...] = ()
+        self._asking: set[PeerID] = set()
+        self._skipped = (
+            participation.skip_reason and f"skipping this run: {participation.skip_reason}"
+        )
+        self._said = ""
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        await Service(
+            self._host,
+            SERVICE,
+            answer=self._answer,
+            accept=self._accept,
+            limits=_LIMITS,
+            limits_for=lambda peer: TEAM.limits,
+            guard=self._machine.guard,
+            rates=self._machine.rates,
+        ).start()
+        async with trio.open_nursery() as self._nursery:
+            await self._nursery.start(self._caller.run)
+            self._nursery.start_soon(self._watch_queue)
+            for effect in self._core.start(trio.current_time()):
+                self._perform(effect)
+            task_status.started()
+            while True:
+                peers = await self._contacts()
+                self._feed(ContactsFound(trio.current_time(), peers))
+                await trio.sleep(_LOOK_S)
+
+    async def drain(self, deadline_s: float) -> None:
+        """Nothing to drain."""
+
+    def status(self) -> dict[str, Any]:
+        return {
+            "following": self._follows,
+            "number": self._core.number,
+            "queued": [entry.name for entry in self._queued],
+            "warning": self._warning or None,
+        }
+
+    @property
+    def has_queue(self) -> bool:
+        return bool(self._queued)
+
+    @property
+    def _warning(self) -> str:
+        if self._core.is_behind and not self._follows and self._machine.lifecycle.takes_work:
+            return "the team has moved to a later run; to take part, restart with `murmura run --join INVITE --follow`"
+        return self._skipped or next(iter(self._core.obstacles.values()), "")
+
+    # --- talking to members ---
+
+    async def _contacts(self) -> tuple[PeerID, ...]:
+        """After a change of run, only one side may be able to dial, so both try."""
+        run = self._membership.spec
+        if run is not None and not run.security.owner_key:
+            return ()
+        known = map(check_address, self._addresses() if self._follows else ())
+        return tuple(dict.fromkeys((*await self._host.peers(), *known)))
+
+    def _addresses(self) -> tuple[str, ...]:
+        earlier = self._team.addresses if self._team else ()
+        present = self._membership.targets(self._machine.peer_id)
+        return tuple(dict.fromkeys((*present, *earlier)))[:ADDRESSES_MAX]
+
+    async def _ask(self, peer: PeerID, question: Question) -> None:
+        try:
+            for address in self._addresses():
+                if check_address(address) == peer and peer not in await self._host.peers():
+                    with trio.move_on_after(_DIAL_S), suppress(PeerUnreachableError, ValueError):
+                        await self._machine.host.connect(address)
+            if peer not in await self._host.peers():
+                return
+            with suppress(*CALL_FAILURES):  # the core asks again
+                reply = await TEAM.ask(self._caller, peer, question)
+                self._feed(Received(trio.current_time(), peer, reply))
+        finally:
+            self._asking.discard(peer)
+
+    def _accept(self, peer: PeerID, hello: Hello) -> ErrorReply | None:
+        """Accept the members of this run and of the team's earlier ones."""
+        ours = self._membership.run_id
+        earlier = self._core.newest.earlier if self._core.newest else ()
+        keys = {each.run: each.team_key for each in earlier}
+        keys[ours] = team_key(self._membership.run_key)
+        run = hello.run if hello.run is not None and hello.run in keys else ours
+        return check_hello(
+            hello,
+            run=run,
+            run_key=keys[run] or None,
+            protocol=protocol_of(SERVICE),
+            opener=peer,
+            server=self._machine.peer_id,
+        )
+
+    @TEAM.handler
+    async def _answer(self, incoming: Incoming, question: Question) -> Reply:
+        return self._core.answer(incoming.peer, question)
+
+    # --- starting the next run ---
+
+    async def _watch_queue(self) -> None:
+        await self._participation.joining.run_known.wait()
+        while True:
+            head = self._read_queue()
+            async with trio.open_nursery() as nursery:
+                if head is not None:
+                    nursery.start_soon(self._found, head)
+                while self._read_queue() == head:  # noqa: ASYNC110 - a command writes the file
+                    await trio.sleep(_LOOK_S)
+                nursery.cancel_scope.cancel()
+
+    def _read_queue(self) -> Queued | None:
+        """Return the next run that this node is to start."""
+        runs = self._core.newest.runs if self._core.newest else (self._membership.run_id,)
+        self._queued = () if self._core.is_behind else self._teams.queued(runs)
+        return next(iter(self._queued), None)
+
+    async def _found(self, entry: Queued) -> None:
+        if entry.interrupts != self._membership.run_id:
+            await complete_run(self._participation)
+        announcement = announcement_of(self._participation, entry, self._core.newest)
+        chain = self._amendments()
+        if chain is None or not entry.permit.is_from(chain.owner, verify_signature):
+            raise ConfigError(f"the run {entry.name} was queued by a former owner")
+        if self._read_queue() == entry:
+            self._feed(Founded(trio.current_time(), announcement.signed(self._machine.signer)))
+
+    # --- effects ---
+
+    def _feed(self, event: Event) -> None:
+        for effect in self._core.handle(event):
+            self._perform(effect)
+        if self._warning not in ("", self._said):
+            self._said = self._warning
+            log.warning("team: %s", shown(self._said))
+
+    def _perform(self, effect: Effect) -> None:
+        match effect:
+            case Send(peer, question):
+                if peer not in self._asking:
+                    self._asking.add(peer)
+                    self._nursery.start_soon(self._ask, peer, question)
+            case Keep(signed):
+                self._keep(signed)
+                if not self._core.is_behind:
+                    self._inherit(content_of(signed))
+            case Enter(signed):
+                self._enter(signed)
+            case _:
+                assert_never(effect)
+
+    def _enter(self, signed: Signed) -> None:
+        later = content_of(signed)
+        own = next((entry for entry in self._queued if entry.permit == later.permit), None)
+        if own is None and (obstacle := self._obstacle(later)):
+            self._skipped = f"skipping the team's run {later.run.short}: {obstacle}"
+            self._keep(signed)
+            return
+        settings = own.settings if own else RunSettings()
+        self._keep(signed, Entered(signed, settings, is_founder=own is not None))
+        log.info("team: moving to run number %d (%s)", later.number, later.run.short, extra=DISPLAY)
+        lifecycle = self._machine.lifecycle
+        if lifecycle.takes_work:
+            lifecycle.drain_to_restart("for the team's next run", self._machine.config.drain_s)
+
+    def _obstacle(self, later: Announcement) -> str:
+        """Say why this node cannot even be a helper in a run."""
+        try:
+            run_from_canonical_bytes_untrusted(later.canonical, later.run)
+        except RemoteProtocolError as error:
+            return error.reason
+        paths = self._machine.paths
+        if paths.kept_run(later.run).exists():  # its files must not reach another audience
+            file = paths.run_dir(later.run) / "key"
+            key = file.read_bytes() if file.exists() else b""
+            if key != invite_from_text(later.invite).run_key:
+                return "this machine has stored that run outside the team; join it with its invite"
+        return ""
+
+    def _keep(self, signed: Signed, entered: Entered | None = None) -> None:
+        team = self._team or Team(newest=signed)
+        self._team = replace(
+            team, newest=signed, entered=entered or team.entered, addresses=self._addresses()
+        )
+        self._participation.checkpoints.results.store_small("the team's run", self._write)
+
+    def _write(self) -> None:
+        assert self._team is not None
+        self._teams.keep(self._team)
+
+    def _inherit(self, announcement: Announcement) -> None:
+        """A node that has joined a later run with that run's invite learns the team's bans."""
+        write = partial(inherit_access, self._membership.folder, announcement.access)
+        self._participation.checkpoints.results.store_small("the team's bans", write)
+        chain = self._amendments()
+        if chain is None or not chain.entries:
+            self._participation.allowlist.access = announcement.access
+
+    def _amendments(self) -> Chain | None:
+        run = self._membership.original
+        if run is None or not run.security.owner_key:
+            return None
+        return Store(self._membership.folder, run).newest()

@@ -1,0 +1,78 @@
+"""Builds the services that train a run, once it is known."""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+from collections.abc import Iterable
+
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.daemon.security.evidence import EvidenceService
+from murmura.node.daemon.training.context import context_of
+from murmura.node.daemon.training.helping import Helper
+from murmura.node.daemon.training.service import TrainingService, files_of
+from murmura.node.errors import NodeError
+from murmura.node.modes import build_mode
+from murmura.node.services import Service
+from murmura.node.stored.forecast.memory import can_hold, fitting_stages
+from murmura.node.stored.run.own_files import with_own_files
+from murmura.node.stored.run.start import start_lines
+from murmura.node.stored.run_file.file_places import remember_model_folder
+from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.mode import Judging, RemembersJudges
+
+log = logging.getLogger(__name__)
+
+
+def build_services(participation: Participation) -> Iterable[Service]:
+    """Return the services that train the node's run. Loads torch: call it in a thread. Raises NodeError."""
+    machine = participation.machine
+    if not (machine.config.host or machine.config.train):
+        return (Helper(machine, participation.membership, participation.caller),)
+    if refusal := model_kind(participation.run.model).daemon_refusal(participation.run.name):
+        raise NodeError(*refusal)
+    folder = participation.membership.folder
+    run = participation.local_run()
+    remember_model_folder(run, folder)
+    run = with_own_files(run, machine.config, folder)
+    for line in start_lines(run, folder.parent):
+        log.info("start: %s", line)
+    files = files_of(participation, run.mode)
+    context = dataclasses.replace(
+        context_of(participation, run),
+        fitting_stages=fitting_stages(run, machine.config),
+        can_hold=can_hold(run, machine.config),
+        fetch_weights=files.fetch_stage,
+        can_fetch_weights=files.is_stage_served,
+        has_weights=files.has_stage,
+        is_downloading=lambda: files.is_downloading,
+        ended=files.end.wait,
+        feed=files.shards.feed if files.shards else None,
+    )
+    from murmura.node.daemon.training.gpu_watch import open_watch  # loads torch
+
+    watches = []
+    if gpu := open_watch(machine, run):
+        context = dataclasses.replace(context, gpu_full=gpu.ran_out_of_memory)
+        watches.append(gpu)
+    if not run.security.verify:
+        return (TrainingService(participation, build_mode(context), files, gpu), *watches)
+    evidence = participation.evidence or evidence_of(participation)
+    mode = build_mode(dataclasses.replace(context, proven=evidence.found))
+    assert isinstance(mode, Judging)  # no other run is verified
+    evidence.judges = mode.judges
+    if isinstance(mode, RemembersJudges):
+        evidence.is_judge = mode.is_judge
+    training = TrainingService(participation, mode, files, gpu)
+    return (training, *watches, *([] if evidence is participation.evidence else [evidence]))
+
+
+def evidence_of(participation: Participation) -> EvidenceService:
+    """Evidence holds within one phase: after a rewind, honest peers sign the same versions again."""
+    machine = participation.machine
+    phase = participation.run.phase_id
+    key = participation.membership.run_key
+    caller = participation.phase_caller()
+    return EvidenceService(
+        machine.host, caller, phase, key, machine.rates, machine.banning, owns_caller=True
+    )

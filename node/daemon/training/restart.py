@@ -1,0 +1,42 @@
+"""Delays the restart for a pause or an amendment while it would lose what a full disk has refused."""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+import trio
+
+from murmura.node.daemon.training.service import TrainingService
+from murmura.node.machine.machine import Machine
+from murmura.node.stored.checkpoints.service import Checkpoints
+
+log = logging.getLogger(__name__)
+
+_POLL_S: Final = 0.25
+
+
+async def wait_until_stored(machine: Machine, checkpoints: Checkpoints) -> bool:
+    """After a drain, wait while the services repeat their writes. Return whether that was needed.
+
+    A request to stop ends the wait.
+    """
+    lifecycle = machine.lifecycle
+    training = machine.services.find(TrainingService)
+    has_waited = False
+    while lifecycle.starts_again:
+        model = training.unstored() if training else []
+        if not (unstored := [*model, *checkpoints.results.unsaved]):
+            break
+        lifecycle.delay = (
+            f"training has stopped, and the node keeps {unstored[0]} in memory until the disk"
+            " has room"
+        )
+        if not has_waited:
+            log.warning("%s", lifecycle.delay)
+            if training and not model:
+                training.end()  # a mode that was still loading would start to train
+        has_waited = True
+        await trio.sleep(_POLL_S)
+    lifecycle.delay = ""
+    return has_waited

@@ -1,0 +1,517 @@
+"""Training as a node service: runs a mode under the supervisor.
+
+This module is mode-agnostic and torch-free. `node.modes` loads the mode and torch in a thread.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from murmura.node.daemon.files.run_end import RunEnd
+from murmura.node.daemon.files.run_files import RunFiles
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.daemon.training.ending import Ending
+from murmura.node.daemon.training.mode_duty import DutyService
+from murmura.node.errors import ControlError, NodeError
+from murmura.node.machine.host.heap import trim_above
+from murmura.node.machine.host.logs import NO_DISPLAY
+from murmura.node.services import Generating
+from murmura.node.stored.discarded import discarded_notice
+from murmura.node.stored.exports.options import (
+    NEWEST_IS_BEST,
+    best_model_advice,
+    check_options,
+    final_model_advice,
+    lesser_model,
+    no_best_model,
+)
+from murmura.node.stored.forecast.memory import (
+    check_fits,
+    forecasts,
+    heap_target_bytes,
+    room_for_activations,
+)
+from murmura.node.stored.history.model_card import write_credits
+from murmura.node.stored.run_file.file_places import (
+    text_from_members,
+)
+from murmura.node.stored.run_file.reading import check_node_options, options_of, refused_pattern
+from murmura.protocols.divergence import HALTED
+from murmura.protocols.export_guard import LesserModelError
+from murmura.protocols.run import (
+    RunSpec,
+)
+from murmura.protocols.run.judging import loss_limits, result_problem
+from murmura.protocols.run.traits import Feature
+from murmura.protocols.validation import best_model_warnings
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.errors import ClosedError
+from murmura.swarm.hosting.progress import Activity
+from murmura.swarm.mode import (
+    ExportRefusedError,
+    Mode,
+    Progress,
+    Publishing,
+    Replacing,
+    Replicating,
+    ServesResults,
+    StageMissingError,
+    StoresResults,
+)
+from murmura.swarm.mode_info import merge_of
+from murmura.swarm.model_files.folder import is_gguf
+from murmura.swarm.recutting import Recutter, Recutting
+from murmura.swarm.state.checkpoint import CheckpointRefusedError
+
+if TYPE_CHECKING:
+    from murmura.node.daemon.training.gpu_watch import GpuWatch
+    from murmura.swarm.resources import Resources
+    from murmura.swarm.staged_inference.client import GenerationClient
+
+log = logging.getLogger(__name__)
+
+FINAL_EVALUATION: Final = "the final evaluation"
+_NOTHING: Final = "nothing:"
+"""Starts a mode's `waiting_for` once it has trained all steps, which precedes the final score."""
+_MONITOR_S: Final = 1.0
+_LAST_CHECKPOINT_S: Final = 4.0
+"""The most drain time reserved for the last checkpoint. A slower one gets overtime."""
+_STEP_SHARE: Final = 0.25
+"""A step that takes more than this share of a drain's time is interrupted."""
+
+
+def files_of(participation: Participation, service: str) -> RunFiles:
+    run = participation.local_run()
+    end = RunEnd(participation.transfers, participation.checkpoints, run)
+    return RunFiles(
+        participation.transfers,
+        run,
+        end,
+        told=partial(participation.machine.lifecycle.needs_state, service),
+    )
+
+
+class TrainingService:
+    """Runs a mode on this node."""
+
+    def __init__(
+        self,
+        participation: Participation,
+        mode: Mode,
+        files: RunFiles | None = None,
+        gpu: GpuWatch | None = None,
+    ) -> None:
+        self._participation = participation
+        self._machine = participation.machine
+        self._mode = mode
+        self._gpu = gpu
+        self._resources: Resources | None = None
+        self.name = mode.name
+        self._refused = ""
+        """Why the run's data is not read; the node then waits for the final model."""
+        self._files = files or files_of(participation, mode.name)
+        self._forecasts = forecasts(participation.run)
+        self._endpoints = participation.phase_endpoints(mode.limits)
+        self._running = trio.CancelScope()
+        self._has_drained = False
+        self._discarded = ""
+        self._ending = Ending(
+            self._files.run,
+            participation.membership.folder,
+            participation.checkpoints,
+            mode,
+            self._live_progress,
+        )
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        can_compute = self._gpu is None or await self._gpu.works()
+        if can_compute and self._machine.lifecycle.takes_work:
+            with trio.CancelScope() as self._running:
+                await self._run_mode(task_status)
+        await trio.sleep_forever()
+
+    def end(self) -> None:
+        """Cancel the mode of a node that has drained, or whose GPU has failed."""
+        self._running.cancel()
+
+    async def _end_after(self, event: trio.Event) -> None:
+        await event.wait()
+        self.end()
+
+    async def _run_mode(self, task_status: trio.TaskStatus[None]) -> None:
+        # Loads torch: this module is imported before READY.
+        from murmura.swarm.resources import open_resources
+
+        machine = self._machine
+        participation = self._participation
+        run = participation.run
+        mode = self._mode
+        # A joining peer only now learns what the run offers, and must not deviate from its options.
+        node_options = options_of(machine.config)
+        check_node_options(run, node_options)
+        check_fits(run, machine.config)
+        if text_from_members(run, node_options, participation.membership.folder) is None:
+            self._refused = refused_pattern(run, node_options) or ""
+        if self._refused:
+            log.error("not training: %s", self._refused)
+            machine.lifecycle.needs_state(
+                self.name, "waiting for permission to read the run's text"
+            )
+            task_status.started()
+            task_status = trio.TASK_STATUS_IGNORED
+            if not run.data.is_text:
+                await trio.sleep_forever()  # a classifier's shape depends on its data
+            await self._files.end.wait()
+            self._refused = ""
+        machine.lifecycle.needs_state(self.name, "starting to train")
+        folder = participation.membership.folder
+        self._discarded = await trio.to_thread.run_sync(discarded_notice, folder, run)
+        async with (
+            open_resources(
+                machine.host,
+                run.phase_id,
+                run_key=participation.membership.run_key,
+                guard=machine.guard,
+                rates=machine.rates,
+                call_pauses=machine.call_pauses,
+                limits=mode.limits,
+                threads=machine.config.threads_per_device,
+                nice=machine.config.nice,
+                batch_max=mode.batch_max,
+                device=machine.config.device,
+                spare_bytes=room_for_activations(run, machine.config),
+                speedups=machine.config.speedups,
+            ) as resources,
+            trio.open_nursery() as nursery,
+        ):
+            self._resources = resources
+            if self._gpu is not None:
+                nursery.start_soon(self._end_after, self._gpu.failed)
+            if (target := heap_target_bytes(run, machine.config)) is not None:
+                nursery.start_soon(trim_above, target)
+            loaded = trio.Event()
+            nursery.start_soon(
+                self._ending.run, lambda: not (loaded.is_set() or self._files.problem)
+            )
+            try:
+                await self._files.fetch(resources.codec)
+                nursery.start_soon(self._files.give)
+                nursery.start_soon(self._files.restore, resources.codec)
+                if self._files.shards:
+                    nursery.start_soon(self._files.shards.run)
+                await trio.to_thread.run_sync(participation.checkpoints.best.restore)
+                limits = loss_limits(run, participation.checkpoints.best.history)
+                participation.checkpoints.best.is_collapsed = limits.is_collapsed
+                if duty := machine.services.find(DutyService):
+                    self._endpoints = duty.endpoints
+                    await duty.relieve()
+                await nursery.start(mode.run, resources)
+                loaded.set()
+                nursery.start_soon(self._monitor)
+                nursery.start_soon(
+                    participation.checkpoints.keep_retrying, mode.parts, resources.compute
+                )
+                await self._endpoints.open(mode.wire())
+                task_status.started()
+                await trio.sleep_forever()
+            finally:
+                self._resources = None
+                self._endpoints.close()
+
+    async def _monitor(self) -> None:
+        """Store divergence for later exports, and log the warnings when the run finishes."""
+        was_finished = False
+        while True:
+            await trio.sleep(_MONITOR_S)
+            progress = self.progress()
+            if self._record_divergence(progress):
+                await self._participation.checkpoints.save_best()
+            if progress.finished and not was_finished:
+                for warning in progress.warnings:
+                    log.warning("%s", warning, extra=NO_DISPLAY)  # `terminal.end_lines` has it
+            was_finished = bool(progress.finished)
+
+    def unstored(self) -> list[str]:
+        """After a drain, name the mode's state that is written once the disk has room."""
+        if self._resources is None:
+            return []
+        checkpoints = self._participation.checkpoints
+        if checkpoints.lost.keys() & checkpoints.unwritten.keys():
+            return ["its model"]
+        return list(self._mode.unsaved()) if isinstance(self._mode, StoresResults) else []
+
+    def _record_divergence(self, progress: Progress) -> bool:
+        """Return whether anything changed. A run has recovered once it passes the failed step."""
+        store = self._participation.checkpoints.best
+        step = progress.step or 0
+        before = store.history.diverged_at
+        if progress.diverged:
+            # At the end, a restart stays halted.
+            is_at_end = step + 1 >= self._participation.run.training.steps
+            if before is None or (is_at_end and progress.waiting_for == HALTED):
+                store.set_diverged(step)
+        elif progress.in_run and before is not None and (step > before or progress.finished):
+            store.set_diverged(None)
+        return store.history.diverged_at != before
+
+    async def drain(self, deadline_s: float) -> None:
+        """Let the mode hand over, then checkpoint what remains; replicated state matters less."""
+        if self._gpu is not None and self._gpu.failed.is_set():
+            return  # the state is unreadable, or in the middle of a step
+        self._participation.checkpoints.leave_with(self._mode.parts())
+        if self._resources is not None:
+            self._resources.interrupt(_STEP_SHARE * deadline_s)
+        try:
+            if self._ending.is_outdated:
+                await self._ending.update()
+            if not self._has_drained:
+                self._has_drained = True
+                await self._mode.drain(deadline_s - min(_LAST_CHECKPOINT_S, deadline_s / 4))
+        finally:  # a failed handover must not prevent the checkpoint
+            if self._resources is not None:
+                self._record_divergence(self.progress())
+                self._resources.interrupt()
+                parts = self._mode.parts()
+                compute = self._resources.compute
+                await self._machine.overtime.cover(
+                    partial(self._participation.checkpoints.save_last, parts, compute)
+                )
+            if isinstance(self._mode, StoresResults):
+                self._participation.checkpoints.lost.update(self._mode.unsaved())
+
+    def progress(self) -> Progress:
+        """Return the training progress in O(1)."""
+        return self._ending.annotate(self._live_progress())
+
+    def _live_progress(self) -> Progress:
+        if problem := self._refused or self._files.problem or (self._gpu and self._gpu.problem):
+            return Progress(finished=False, problems=(problem,))
+        progress = self._mode.progress()
+        if self._files.is_downloading:
+            progress = dataclasses.replace(progress, resting=True)
+        if self._files.shards:
+            progress = self._files.shards.annotate(progress)
+        history = self._participation.checkpoints.best.history
+        run = self._participation.run
+        # In gossip, averaging with a distant model raises the loss for a while.
+        if run.shares_steps and (
+            jump := history.jump_problem(has_owner=bool(run.security.owner_key))
+        ):
+            progress = dataclasses.replace(progress, problems=(*progress.problems, jump))
+        notices = (*history.warnings, self._files.completion, self._discarded)
+        if warnings := tuple(filter(None, notices)):
+            progress = dataclasses.replace(progress, warnings=(*progress.warnings, *warnings))
+        if progress.finished is None:
+            at_end = progress.steps is not None and progress.step == progress.steps
+            progress = dataclasses.replace(progress, finished=at_end)
+        if not progress.finished and (progress.waiting_for or "").startswith(_NOTHING):
+            progress = dataclasses.replace(progress, waiting_for=FINAL_EVALUATION)
+        return self._judge_result(progress)
+
+    def _judge_result(self, progress: Progress) -> Progress:
+        """A diverged run is not finished, except for a script, whose loop would never end."""
+        history = self._participation.checkpoints.best.history
+        run = self._participation.run
+        if not progress.finished or run.data.is_scripted:
+            return progress
+        problems = progress.problems
+        if not progress.diverged:
+            if not (problem := result_problem(run, history, progress.held_out_loss)):
+                return progress
+            problems = (problem, *problems)
+        return dataclasses.replace(
+            progress, finished=False, diverged=True, waiting_for=HALTED, problems=problems
+        )
+
+    @property
+    def task_seconds(self) -> float:
+        return self._resources.task_seconds if self._resources is not None else 0.0
+
+    def generation(self) -> GenerationClient | None:
+        return self._mode.generation() if isinstance(self._mode, Generating) else None
+
+    def recutter(self) -> Recutter | None:
+        return self._mode.recutter() if isinstance(self._mode, Recutting) else None
+
+    def publishing(self) -> Publishing | None:
+        return self._mode if isinstance(self._mode, Publishing) else None
+
+    def replacing(self) -> Replacing | None:
+        return self._mode if isinstance(self._mode, Replacing) else None
+
+    def serves_results(self) -> ServesResults | None:
+        return self._mode if isinstance(self._mode, ServesResults) else None
+
+    def is_replicating(self) -> bool:
+        return isinstance(self._mode, Replicating) and self._mode.is_replicating()
+
+    def activities(self) -> list[Activity]:
+        threads = self._resources.threads if self._resources is not None else ()
+        return [thread.activity for thread in threads]
+
+    def status(self) -> dict[str, Any]:
+        """Return the mode's status section: the common fields, then its own."""
+        progress = dataclasses.asdict(self.progress())
+        if self._gpu is not None and self._gpu.warning:  # about the machine, so not for exports
+            progress["warnings"] += (self._gpu.warning,)
+        return (
+            progress
+            | {"problems": list(progress["problems"]), "warnings": list(progress["warnings"])}
+            | self._validation_status()
+            | {"final_sha256": self._ending.sha256 or None}
+            | {"forecast": [dataclasses.asdict(part) for part in self._forecasts]}
+            | ({"shards": self._files.shards.feed.detail()} if self._files.shards else {})
+            | self._mode.detail()
+        )
+
+    def _validation_status(self) -> dict[str, Any]:
+        participation = self._participation
+        history = participation.checkpoints.best.history
+        initial = history.initial_loss(participation.run.first_step)
+        recorded = participation.timeline.validation
+        if participation.run.amendment and recorded and recorded[0].step == 0:
+            initial = recorded[0].loss
+        return {
+            "initial_held_out_loss": initial,
+            "best_held_out_loss": history.best.loss if history.best else None,
+            "best_step": history.best.step if history.best else None,
+        }
+
+    async def check_format(self, path: Path) -> None:
+        """Raise NodeError if the model lacks the format that the path asks for."""
+        try:
+            if is_gguf(path):
+                await trio.to_thread.run_sync(_check_gguf, path, self._files.run)
+        except DataError as error:
+            raise NodeError(str(error)) from error
+
+    def expect_result(self, path: Path) -> None:
+        """Announce `collect`, so that the final model at this path counts as stored."""
+        self._ending.destination = path
+
+    @property
+    def final_sha256(self) -> str:
+        return self._ending.sha256
+
+    async def collect(self, path: Path) -> list[str]:
+        """Write the final model unless it is there already, and return warnings. Raises NodeError."""
+        self.expect_result(path)
+        await self._ending.update()
+        if await self._ending.is_collected():
+            return []
+        sha256 = self._ending.sha256
+        facts = await self._export(path, {}, needs_final=True)
+        await self._ending.note_collected(path, sha256)
+        return list(facts.get("warnings", ()))
+
+    async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
+        """Write the model. Raises NodeError."""
+        others = {name: value for name, value in options.items() if name != "force"}
+        return await self._export(path, others, force=bool(options.get("force")))
+
+    async def _export(
+        self,
+        path: Path,
+        options: Mapping[str, Any],
+        *,
+        force: bool = False,
+        needs_final: bool = False,
+    ) -> dict[str, Any]:
+        participation = self._participation
+        check_options(self.name, options)
+        notes = []
+        if options.get("best") and participation.run.teaches_facts:
+            options = {**options, "best": False}
+            notes = [NEWEST_IS_BEST]
+        checkpoints = participation.checkpoints
+        best = options.get("best")
+        if best and not (checkpoints.enabled and checkpoints.best.history.best):
+            raise no_best_model()
+        progress = self.progress()
+        warnings = []
+        run = self._files.run
+        lacks_base = self._files.is_partial and run.model.lora
+        try:
+            await self.check_format(path)  # refuse before minutes of downloading
+            if lacks_base and (options.get("merged") or is_gguf(path)):
+                await self._files.fetch_all_weights()
+            elif lacks_base and not run.model.published:
+                warnings.append(
+                    "this node has only its stage of the base model: load the adapters on a complete"
+                    " copy, or use `murmura export --merged`"
+                )
+            facts = await self._ending.export(path, options, force=force, needs_final=needs_final)
+            if not run.traits.has(Feature.SHARED_MODEL):
+                return facts  # this node's progress and score describe only its own work
+            is_recorded = self._ending.sha256 and not force and facts["step"] == run.training.steps
+            if not (progress.finished or is_recorded):
+                warnings.insert(0, "the run has not finished: this is not the final model")
+            elif not best and facts["step"] < run.training.steps:
+                warnings.insert(0, "this is not the final model: some of its parts are offline")
+            is_scored = not (best or options.get("consensus") or merge_of(options) == "original")
+            warnings += await trio.to_thread.run_sync(
+                write_credits,
+                path,
+                run,
+                facts.get("step", progress.step or 0),
+                participation.ledger.entries(),
+                progress.answers if is_scored else None,
+            )
+            if best:
+                warnings += best_model_warnings(facts["step"], participation.run.first_step)
+            else:
+                warnings += progress.warnings
+                if progress.diverged and checkpoints.enabled:
+                    warnings += best_model_advice(run, checkpoints.best.history.best)
+                elif progress.finished and checkpoints.enabled:
+                    warnings += final_model_advice(run, checkpoints.best.history)
+            return facts | {
+                "warnings": [*notes, *facts.get("warnings", ()), *warnings, *progress.problems]
+            }
+        except LesserModelError as error:
+            raise lesser_model(path, error) from error
+        except StageMissingError as error:
+            raise ControlError(
+                "not-now",
+                str(error),
+                "try again in a moment; if a member has left, restart it, or add"
+                " a copy of that member's state directory with `murmura export PATH --also DIR`",
+            ) from error
+        except (ExportRefusedError, ClosedError) as error:  # a pause or a stop ends the mode
+            raise ControlError(
+                "not-now",
+                str(error),
+                "try again in a moment; `murmura checkpoints export PATH` writes a stored model",
+            ) from error
+        except CheckpointRefusedError as error:
+            raise NodeError(
+                f"the checkpoint cannot be read: {error}",
+                "`murmura checkpoints export --best PATH` writes the best intact one",
+            ) from error
+        except DataError as error:
+            raise NodeError(str(error)) from error
+        except OSError as error:
+            # Use strerror, since the full message names an internal temporary file.
+            raise NodeError(
+                f"cannot write {path}: {error.strerror}", "name a path that this node may write"
+            ) from error
+
+
+async def training_of(participation: Participation) -> TrainingService:
+    """Wait until a node that hosts or trains has started its mode."""
+    while (training := participation.machine.services.find(TrainingService)) is None:  # noqa: ASYNC110 - polls
+        await trio.sleep(_MONITOR_S)
+    return training
+
+
+def _check_gguf(path: Path, run: RunSpec) -> None:
+    from murmura.swarm.export.gguf.writing import check_gguf  # loads torch
+
+    check_gguf(path, run)

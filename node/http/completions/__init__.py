@@ -1,0 +1,1 @@
+"""The requests, queue and responses of the OpenAI-compatible API."""

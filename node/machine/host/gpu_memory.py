@@ -1,0 +1,58 @@
+"""The sizes of the GPUs that a node would use. A child process finds out, so this one loads no torch."""
+
+from __future__ import annotations
+
+import functools
+import subprocess
+import sys
+from contextlib import suppress
+from typing import Final
+
+from murmura.node.machine.host.gpus import has_driver
+from murmura.swarm.hosting.device_names import ALL, device_names
+
+_QUERY: Final = (sys.executable, "-P", "-m", "murmura.node.machine.host.gpu_memory")
+_TIMEOUT_S: Final = 120.0
+
+
+def gpu_memory_bytes(wanted: str) -> int:
+    """Return the least free memory among the GPUs of a `device` setting, or 0 if none would be used.
+
+    On a machine with a GPU the first call takes seconds, so make it before the event loop starts.
+    """
+    return min(_free_bytes(wanted), default=0)
+
+
+def device_count(wanted: str) -> int:
+    """Return how many devices a `device` setting selects here."""
+    return max(1, len(_free_bytes(wanted) if wanted == ALL else device_names(wanted)))
+
+
+def measure_free_bytes(wanted: str) -> tuple[int, ...]:
+    """Return the free memory of each working GPU of a `device` setting. Takes seconds."""
+    if "cpu" in device_names(wanted) or not has_driver():
+        return ()
+    try:
+        done = subprocess.run(
+            [*_QUERY, wanted], capture_output=True, timeout=_TIMEOUT_S, check=True
+        )
+        return tuple(map(int, done.stdout.rpartition(b"\n")[2].split()))
+    except (OSError, ValueError, subprocess.SubprocessError):
+        return ()  # training and `murmura doctor` report the cause
+
+
+_free_bytes = functools.cache(measure_free_bytes)
+
+
+def _main(wanted: str) -> None:
+    from murmura.swarm.hosting.device import find_devices, free_bytes
+
+    sizes = []
+    for device in find_devices(wanted):
+        with suppress(RuntimeError):  # a broken GPU will not be used
+            sizes += [] if device == "cpu" else [free_bytes(device)]
+    sys.stdout.write("\n" + " ".join(map(str, sizes)))
+
+
+if __name__ == "__main__":
+    _main(sys.argv[1])

@@ -1,0 +1,76 @@
+"""Counts a node's traffic against its monthly allowance, across restarts and runs."""
+
+from __future__ import annotations
+
+import logging
+import operator
+import time
+from pathlib import Path
+from typing import Any, Final
+
+import msgpack
+
+from murmura.node.machine.host.files import Writer, write_atomically
+from murmura.protocols.allowance import Usage
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.schema import SchemaError, decode, encode
+from murmura.swarm.calls import Rates
+
+log = logging.getLogger(__name__)
+
+FILE: Final = "traffic.msgpack"
+_UNSAVED_SHARE: Final = 0.001
+"""The share of the allowance that is counted between two writes."""
+
+
+class Allowance:
+    def __init__(
+        self, month_gb: float, state_dir: Path, rates: Rates, writer: Writer = operator.call
+    ) -> None:
+        self._bytes_max = round(month_gb * 1e9)
+        self._path = state_dir / FILE
+        self._rates = rates
+        self._writer = writer
+        self._usage = _read(self._path)
+        self._used_bytes = 0
+        self._counted_bytes = 0
+        self._saved_bytes = 0
+        """These two are values of this process's counters."""
+
+    def count(self, now_unix_s: float, *, is_last: bool = False) -> bool:
+        """Add the traffic since the last call, and return whether the allowance is used up."""
+        month = time.strftime("%Y-%m", time.localtime(now_unix_s))
+        total = self._rates.total_bytes
+        self._usage = self._usage.plus(month, total - self._counted_bytes)
+        self._counted_bytes = total
+        self._used_bytes = self._usage.bytes_in(month)
+        self._rates.is_exhausted = self._used_bytes >= self._bytes_max
+        self._rates.total_bytes_max = total + self._bytes_max - self._used_bytes
+        if total - self._saved_bytes > (0 if is_last else _UNSAVED_SHARE * self._bytes_max):
+            self._saved_bytes = total
+            self._writer(self._write)
+        return self._rates.is_exhausted
+
+    def available_unix_s(self, now_unix_s: float) -> float:
+        """Return when traffic is allowed: now, or at the start of the next month."""
+        if not self._rates.is_exhausted:
+            return now_unix_s
+        today = time.localtime(now_unix_s)
+        return time.mktime((today.tm_year, today.tm_mon + 1, 1, 0, 0, 0, 0, 0, -1))
+
+    def status(self) -> dict[str, Any]:
+        return {"month_bytes": self._used_bytes, "month_bytes_max": self._bytes_max}
+
+    def _write(self) -> None:
+        write_atomically(self._path, bytes(msgpack.packb(encode(self._usage))))
+
+
+def _read(path: Path) -> Usage:
+    try:
+        return decode(Usage, unpack_untrusted(path.read_bytes()))
+    except FileNotFoundError:
+        return Usage()
+    except (OSError, RemoteProtocolError, SchemaError) as error:
+        log.warning("this month's traffic cannot be read, and is counted from 0: %s", error)
+        return Usage()

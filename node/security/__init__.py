@@ -1,1 +1,0 @@
-"""Access control: the allowlist, bans, evidence of misbehavior and the peer filter."""

@@ -1,1 +1,0 @@
-"""What `murmura chat` and `murmura serve` need between a model and its user."""

@@ -1,0 +1,1 @@
+"""Amendments on one node: owner keys, drafting and storage."""

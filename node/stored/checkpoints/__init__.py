@@ -1,0 +1,1 @@
+"""Writes, loads and prunes a run's checkpoints, also on a full disk."""

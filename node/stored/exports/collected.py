@@ -1,0 +1,58 @@
+"""The export that a job or a team's queue has written at the end of a run.
+
+Of a divided model, it may be all that the node has, because the other hosts have moved on.
+"""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from murmura.node.errors import NodeError, file_error
+from murmura.node.stored.exports.destination import check_destination, fingerprint
+from murmura.protocols.run import RunSpec
+from murmura.swarm.mode_info import ExportOptions
+from murmura.swarm.model_files.folder import is_gguf
+from murmura.swarm.state.inventory import StoredRun
+from murmura.swarm.state.start import PARAMETERS_SUFFIX
+
+
+@dataclass(frozen=True, slots=True)
+class CollectedModel:
+    path: Path
+    run: RunSpec
+    sha256: str
+
+    @classmethod
+    def find(cls, stored: StoredRun) -> CollectedModel | None:
+        """Return the export, if its files are unchanged since it was checked against the record."""
+        record = stored.final
+        if not (stored.spec and record and record.export and record.export_path):
+            return None
+        path = Path(record.export_path)
+        return cls(path, stored.spec, record.sha256) if fingerprint(path) == record.export else None
+
+    def has_format_of(self, path: Path, options: ExportOptions) -> bool:
+        is_converted = options.merge or options.dtype or path.suffix == PARAMETERS_SUFFIX
+        return not is_converted and is_gguf(path) == is_gguf(self.path)
+
+    def copy_to(self, path: Path) -> dict[str, Any]:
+        """Return the facts of `write_export`. Raises NodeError."""
+        from murmura.swarm.export.writing import describe, export_facts  # loads torch
+
+        check_destination(path, self.run)
+        try:
+            if path.is_dir() and any(path.iterdir()):
+                hint = f"choose a new directory, or use the final model in {self.path}"
+                raise NodeError(f"{path} is not empty", hint)
+            with tempfile.TemporaryDirectory(dir=path.parent) as staging:
+                copy = Path(staging) / self.path.name
+                (shutil.copytree if self.path.is_dir() else shutil.copy)(self.path, copy)
+                size = sum(f.stat().st_size for f in copy.parent.rglob("*") if f.is_file())
+                copy.replace(path)
+        except OSError as error:
+            raise file_error(error, f"cannot write {path}", "choose another path") from error
+        return export_facts(path, describe(self.run, self.run.training.steps), size)

@@ -1,0 +1,158 @@
+"""The machines that a forecast is for: their speed, their link and their memory."""
+
+from __future__ import annotations
+
+import statistics
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from murmura.node.errors import ConfigError
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.machine.host.gpu_memory import gpu_memory_bytes
+from murmura.node.modes import info_of
+from murmura.node.stored.forecast.memory import Memory, forecasts
+from murmura.protocols.run import RunSpec
+from murmura.swarm.planning.estimates import ASSUMED_MEMBERS, ASSUMED_UPLOAD_BYTES_S, MemberSpeed
+from murmura.swarm.planning.sample_cost import token_flops, work_tokens
+from murmura.swarm.whole_model.forecast import trained_numbers
+
+FLOPS_PER_CORE: Final = 2e10
+"""Typical float32 training throughput per core; measured from 1.2e10 to 6e10."""
+GPU_FLOPS: Final = 3e13
+"""Assumed for a recent consumer GPU."""
+
+# These three fit CPU steps of models with 2 to 32 layers and widths of 32 to 224, on one core.
+_LAYER_S: Final = 0.003
+"""Dispatching a layer's operations in one step. More cores do not shorten it."""
+_UPDATE_FLOPS: Final = 200
+"""The optimizer's time per trained parameter, as the arithmetic that takes equally long."""
+_EFFICIENT_WIDTH: Final = 64
+"""Narrower matrices are limited by memory traffic, so they take as long as those of this width."""
+
+
+@dataclass(frozen=True, slots=True)
+class FlopRate:
+    """A stated or assumed speed of arithmetic, which applies to any transformer."""
+
+    flops: tuple[float, ...]
+    """Per second: of each stage's machine, or one value for all."""
+    name: str
+    """Describes the machines, in the plural."""
+    has_overhead: bool = False
+    """Whether a CPU's costs besides arithmetic are added. A sustained speed includes them."""
+
+    @classmethod
+    def stated(cls, tflops: Sequence[float]) -> FlopRate:
+        speeds = ", ".join(f"{each:g}" for each in tflops)
+        return cls(tuple(1e12 * each for each in tflops), f"machines of {speeds} TFLOP/s")
+
+    @classmethod
+    def of_cpu(cls, cores: int) -> FlopRate:
+        return cls((cores * FLOPS_PER_CORE,), "CPUs like this one", has_overhead=True)
+
+    @classmethod
+    def of_gpu(cls) -> FlopRate:
+        return cls((GPU_FLOPS,), f"GPUs of {GPU_FLOPS / 1e12:g} TFLOP/s")
+
+    def overhead_s(self, *, layers: int, trained_parameters: int) -> float:
+        """Return the part of a step's time that does not depend on the batch."""
+        if not self.has_overhead:
+            return 0.0
+        return layers * _LAYER_S + trained_parameters * _UPDATE_FLOPS / self.flops[0]
+
+    def slowdown(self, *, width: int) -> float:
+        """Return how many times longer a sample takes than its arithmetic suggests."""
+        return max(1.0, _EFFICIENT_WIDTH / width) if self.has_overhead else 1.0
+
+    def speed(self, run: RunSpec, upload_bytes_s: float) -> MemberSpeed:
+        """Return a member's speed on a run. Without a stage for each machine, their mean counts."""
+        if (model := run.model.transformer) is None:
+            raise ConfigError(
+                "the computation of this run's model is unknown",
+                "`murmura plan RUN_FILE` without a stated speed benchmarks this machine",
+            )
+        tokens = work_tokens(run, staged=bool(info_of(run.mode).stages(run)))
+        mean = statistics.fmean(self.flops)
+        sample_s = tokens * token_flops(model) / mean * self.slowdown(width=model.width)
+        overhead_s = self.overhead_s(layers=model.layers, trained_parameters=trained_numbers(run))
+        rates = part_rates(run, 1 / (sample_s + overhead_s / run.training.batch))
+        if len(rates) == len(self.flops):
+            rates = tuple(rate * own / mean for rate, own in zip(rates, self.flops, strict=True))
+        return MemberSpeed(sample_s, overhead_s, upload_bytes_s, rates)
+
+
+@dataclass(frozen=True, slots=True)
+class SampleRate:
+    """A measured or stated speed on one run's model and batch size."""
+
+    samples_per_second: float
+    """With the whole model."""
+    parts_by_mode: Mapping[str, tuple[float, ...]] = field(default_factory=dict)
+    """The samples per second on each part, for the modes that were measured."""
+    overhead_share: float = 0.0
+    """The share of a step's time that does not depend on the batch."""
+
+    @property
+    def name(self) -> str:
+        return f"machines of {self.samples_per_second:,.1f} samples/s"
+
+    def speed(self, run: RunSpec, upload_bytes_s: float) -> MemberSpeed:
+        """Return a member's speed on the run, or on its equivalent in another mode."""
+        rates = self.parts_by_mode.get(run.mode) or part_rates(run, self.samples_per_second)
+        mean_s = 1 / self.samples_per_second
+        overhead_s = self.overhead_share * mean_s * run.training.batch
+        return MemberSpeed((1 - self.overhead_share) * mean_s, overhead_s, upload_bytes_s, rates)
+
+
+@dataclass(frozen=True, slots=True)
+class Hardware:
+    """What is known or assumed about the members of a run."""
+
+    compute: FlopRate | SampleRate
+    stated_upload_bytes_s: float = 0.0
+    """0 assumes a home link."""
+    memory: tuple[Memory, ...] = ()
+    """Of each stage's machine, or one value for all; empty if it is unknown."""
+
+    @classmethod
+    def of_node(cls, config: NodeConfig) -> Hardware:
+        """Assume members like this node, from its settings and without a benchmark."""
+        has_gpu = gpu_memory_bytes(config.device)
+        compute = FlopRate.of_gpu() if has_gpu else FlopRate.of_cpu(config.compute_threads)
+        return cls(compute, (config.upload_mbit_s or 0.0) * 1e6 / 8)
+
+    @property
+    def upload_bytes_s(self) -> float:
+        return self.stated_upload_bytes_s or ASSUMED_UPLOAD_BYTES_S
+
+    @property
+    def link(self) -> str:
+        """The link in words."""
+        return f"{self.upload_bytes_s * 8 / 1e6:g} Mbit/s of upload"
+
+    def speed(self, run: RunSpec) -> MemberSpeed:
+        """Return a member's speed on a run. Raises ConfigError if the model's cost is unknown."""
+        return self.compute.speed(run, self.upload_bytes_s)
+
+    def alone_samples_per_second(self, run: RunSpec) -> float:
+        """Return one machine's throughput with the whole model."""
+        return run.training.batch / self.speed(run).step_s(run.training.batch)
+
+
+def expected_members(run: RunSpec, stated: int = 0) -> int:
+    """Return how many members to forecast: as stated, as the run says, or else the usual number."""
+    known = max(stated, sized_for(run), info_of(run.mode).nodes_to_start(run))
+    return known if known > 1 else ASSUMED_MEMBERS
+
+
+def sized_for(run: RunSpec) -> int:
+    """Return the members that a run expects without waiting for them; 0 if it does not say."""
+    return getattr(run.table, "expected_peers", 0)
+
+
+def part_rates(run: RunSpec, samples_per_second: float) -> tuple[float, ...]:
+    """Derive each part's speed from that of the whole model, by its share of the computation."""
+    sizes = info_of(run.mode).part_costs(run) or [part.parameters for part in forecasts(run)]
+    sizes = sizes or [1] * max(1, info_of(run.mode).stages(run))
+    return tuple(samples_per_second * sum(sizes) / size for size in sizes)

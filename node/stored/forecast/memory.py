@@ -1,0 +1,250 @@
+"""The memory that a run will take on this machine, known before anything is downloaded or loaded."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import asdict, dataclass, replace
+from functools import partial
+from typing import Any, Final
+
+from murmura.node.errors import ConfigError
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.machine.host.container import memory_limit_bytes
+from murmura.node.machine.host.gpu_memory import device_count, gpu_memory_bytes
+from murmura.node.modes import info_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.mode_info import Forecast
+from murmura.swarm.system.readings import available_memory_bytes, total_memory_bytes
+
+PROGRAM_BYTES: Final = 500 << 20
+"""The memory of a node with torch, p2pd and the DHT, before it has a model."""
+_CHILDREN_BYTES: Final = 150 << 20
+_SMALL_BYTES: Final = 128 << 20
+"""A smaller part is never the reason that a node does not fit."""
+_USABLE_SHARE: Final = 0.85
+"""The share of memory that a new run may use. The rest is for the system and other programs."""
+
+
+@dataclass(frozen=True, slots=True)
+class Memory:
+    """Amounts of memory, available or needed. Without a GPU, `gpu_bytes` is 0."""
+
+    host_bytes: int
+    gpu_bytes: int = 0
+    """Per GPU."""
+    devices: int = 1
+
+    def holds(self, need: Memory) -> bool:
+        return need.host_bytes <= self.host_bytes and need.gpu_bytes <= self.gpu_bytes
+
+    def __str__(self) -> str:
+        host = _text_of(self.host_bytes)
+        if not self.gpu_bytes:
+            return host if self.devices == 1 else f"{host} for {self.devices} devices"
+        gpus = "the GPU" if self.devices == 1 else f"each of {self.devices} GPUs"
+        return f"{_text_of(self.gpu_bytes)} on {gpus} and {host} on the host"
+
+
+def usable_memory(config: NodeConfig) -> Memory:
+    """Return the memory that a new run may plan to use here."""
+    return _local_memory(config, _smallest(int(_USABLE_SHARE * total_memory_bytes()), config))
+
+
+def forecasts(spec: RunSpec) -> tuple[Forecast, ...]:
+    """Return each model part's memory forecast; () if that would require building the model."""
+    stored = replace(spec, model=model_kind(spec.model).as_stored())
+    return info_of(spec.mode).forecast(stored)
+
+
+def program_bytes(spec: RunSpec) -> int:
+    return PROGRAM_BYTES + model_kind(spec.model).library_bytes
+
+
+def least_need(spec: RunSpec, part: Forecast, memory: Memory) -> Memory:
+    """Return the least memory in which a node can train this part."""
+    return _need(spec, part, memory, part.activation_bytes_min)
+
+
+def peak(spec: RunSpec, part: Forecast, memory: Memory) -> Memory:
+    """Return what a node will take. Activations use up to half of the memory that is left."""
+    state = _need(spec, part, memory, 0)
+    left = (
+        memory.gpu_bytes - state.gpu_bytes
+        if state.gpu_bytes
+        else (memory.host_bytes - state.host_bytes) // state.devices
+    )
+    most = max(part.activation_bytes_max, part.gpu_activation_bytes_max if state.gpu_bytes else 0)
+    activations = max(part.activation_bytes_min, min(most, left // 2))
+    return _need(spec, part, memory, activations)
+
+
+def _need(spec: RunSpec, part: Forecast, memory: Memory, activations: int) -> Memory:
+    """Each further device has a process, which loads the model on the host."""
+    devices = memory.devices if part.worker_bytes else 1
+    host = devices * program_bytes(spec) + (devices - 1) * part.worker_bytes
+    if memory.gpu_bytes and part.device_bytes and not spec.security.verify:
+        return Memory(host + part.host_bytes, part.device_bytes + activations, devices)
+    return Memory(host + part.memory_bytes + devices * activations, devices=devices)
+
+
+def describe_need(spec: RunSpec, part: Forecast, memory: Memory) -> str:
+    return f"needs at least {least_need(spec, part, memory)} (available: {memory})"
+
+
+def forecast_reports(spec: RunSpec, config: NodeConfig) -> list[dict[str, Any]]:
+    """Return each part's forecast with its peak on this machine, as JSON data."""
+    memory = _local_memory(config, memory_free_bytes(config))
+    return [asdict(part) | {"peak": asdict(peak(spec, part, memory))} for part in forecasts(spec)]
+
+
+def forecast_lines(spec: RunSpec, config: NodeConfig) -> list[str]:
+    """Say what each part takes, and what is free here."""
+    memory = _local_memory(config, memory_free_bytes(config))
+    return [
+        f"{part.name}: {part.parameters:,} parameters, {_text_of(part.memory_bytes)} with optimizer and gradient;"
+        f" a node will take about {peak(spec, part, memory)} and {describe_need(spec, part, memory)}"
+        for part in forecasts(spec)
+    ]
+
+
+def check_fits(spec: RunSpec, config: NodeConfig, *, spare_bytes: int | None = None) -> str:
+    """Say what the run takes here. Raises ConfigError if this machine can hold no part of it.
+
+    Args:
+      spare_bytes: of the host; None takes all memory that this node may ever have.
+    """
+    parts = _candidates(spec, config)
+    memory = _local_memory(config, spare_bytes)
+    if not parts:
+        _check_batch(spec, config, memory)
+        return "nothing to forecast"
+    part = min(parts, key=lambda part: (not _fits(spec, part, memory), _least_bytes(part)))
+    if not _fits(spec, part, memory):
+        raise ConfigError(
+            f"{part.name} of run {spec.name} has {part.parameters:,} parameters and takes"
+            f" {_text_of(part.memory_bytes)} with optimizer and gradient; with activations and the"
+            f" program, a node {describe_need(spec, part, memory)}",
+            _advice(spec, part, memory),
+        )
+    _check_batch(spec, config, memory)
+    return f"{part.name} {describe_need(spec, part, memory)}"
+
+
+def fits_gpu(spec: RunSpec, config: NodeConfig, gpu_bytes: int) -> bool:
+    """Tell whether a node would accept the run if it started with this much free GPU memory."""
+    memory = replace(_local_memory(config), gpu_bytes=gpu_bytes)
+    parts = _candidates(spec, config)
+    return not parts or any(_fits(spec, part, memory) for part in parts)
+
+
+def largest_need(spec: RunSpec, memory: Memory, parts: tuple[Forecast, ...] = ()) -> Memory | None:
+    """Return the least memory in which a node can train any part; None if that is unknown."""
+    needs = [least_need(spec, part, memory) for part in parts or forecasts(spec)]
+    if not needs:
+        return None
+    host_bytes = max(n.host_bytes for n in needs)
+    gpu_bytes = max(n.gpu_bytes for n in needs)
+    return replace(needs[0], host_bytes=host_bytes, gpu_bytes=gpu_bytes)
+
+
+def too_large_part(spec: RunSpec, config: NodeConfig) -> str:
+    """Describe a part that this machine cannot hold; empty if it can hold each."""
+    memory = _local_memory(config)
+    found = (part for part in forecasts(spec) if not _fits(spec, part, memory))
+    return next((f"{part.name} {describe_need(spec, part, memory)}" for part in found), "")
+
+
+def _check_batch(spec: RunSpec, config: NodeConfig, memory: Memory) -> None:
+    """Raise ConfigError if this node is to train and cannot hold a step's data."""
+    least = model_kind(spec.model).batch_bytes_min(spec.training.batch)
+    need = max((part.trainer_bytes for part in forecasts(spec)), default=least)
+    room = max(_SMALL_BYTES, memory.host_bytes - program_bytes(spec), memory.gpu_bytes)
+    if config.train and need > room:
+        raise ConfigError(
+            f"a step of run {spec.name} with training.batch = {spec.training.batch:,} takes"
+            f" {_text_of(need)} on a node that trains (available: {memory})",
+            "create a run with a smaller batch or context, or join with `murmura run --no-train`",
+        )
+
+
+def _advice(spec: RunSpec, part: Forecast, memory: Memory) -> str:
+    if memory.devices > 1 and _fits(spec, part, replace(memory, devices=1)):
+        return "each device takes memory on the host: list fewer with `murmura run --device`"
+    if _fits(spec, part, Memory(memory.host_bytes)):
+        return "it fits without the GPU: `murmura run --device cpu`"
+    advice = "allow more memory (`murmura run --memory-max-mb N`), or create a run that fits with `murmura new`"
+    if part.stage is not None:
+        advice += "; `murmura run --no-host` joins without holding a stage"
+    return advice
+
+
+def fitting_stages(spec: RunSpec, config: NodeConfig) -> tuple[int, ...]:
+    """Return the pipeline stages that fit this node, largest first; () if that is unknown."""
+    parts = sorted(forecasts(spec), key=_least_bytes, reverse=True)
+    memory = _local_memory(config)
+    return tuple(p.stage for p in parts if p.stage is not None and _fits(spec, p, memory))
+
+
+def can_hold(spec: RunSpec, config: NodeConfig) -> Callable[[Forecast], bool]:
+    """Return a test of whether a new part may be planned for this node."""
+    return partial(_fits, spec, memory=usable_memory(config))
+
+
+def room_for_activations(spec: RunSpec, config: NodeConfig) -> int:
+    """Return half of the host memory that the program and the largest possible part leave free."""
+    memory = _local_memory(config)
+    parts = [part for part in _candidates(spec, config) if _fits(spec, part, memory)]
+    taken = max((_need(spec, p, memory, 0).host_bytes for p in parts), default=program_bytes(spec))
+    return max(0, memory_free_bytes(config) - taken) // 2
+
+
+def heap_target_bytes(spec: RunSpec, config: NodeConfig) -> int | None:
+    """Return the size above which the daemon should trim its heap; None if the model is small."""
+    memory = replace(_local_memory(config, memory_free_bytes(config)), devices=1)
+    parts = [part for part in _candidates(spec, config) if _least_bytes(part) >= _SMALL_BYTES]
+    return min(
+        (peak(spec, part, memory).host_bytes - _CHILDREN_BYTES for part in parts), default=None
+    )
+
+
+def _candidates(spec: RunSpec, config: NodeConfig) -> list[Forecast]:
+    stage = None if spec.recut_hosts else config.stage
+    return [part for part in forecasts(spec) if stage in (None, part.stage) and config.host]
+
+
+def _least_bytes(part: Forecast) -> int:
+    return part.memory_bytes + part.activation_bytes_min
+
+
+def _fits(spec: RunSpec, part: Forecast, memory: Memory) -> bool:
+    is_small = _least_bytes(part) < min(_SMALL_BYTES, memory.host_bytes)
+    return is_small or memory.holds(least_need(spec, part, memory))
+
+
+def _local_memory(config: NodeConfig, host_bytes: int | None = None) -> Memory:
+    host_bytes = memory_total_bytes(config) if host_bytes is None else host_bytes
+    return Memory(host_bytes, gpu_memory_bytes(config.device), device_count(config.device))
+
+
+def memory_total_bytes(config: NodeConfig) -> int:
+    """Return this node's memory limit, given the machine, its container and `memory_max_mb`."""
+    return _smallest(total_memory_bytes(), config)
+
+
+def memory_free_bytes(config: NodeConfig) -> int:
+    """Return what this node may take now."""
+    return _smallest(available_memory_bytes(), config)
+
+
+def _smallest(machine_bytes: int, config: NodeConfig) -> int:
+    wanted = None if config.memory_max_mb is None else config.memory_max_mb << 20
+    return min(n for n in (machine_bytes, wanted, memory_limit_bytes()) if n is not None)
+
+
+def _text_of(count: int) -> str:
+    """Format a byte count for display."""
+    for unit, size in (("TB", 1 << 40), ("GB", 1 << 30)):
+        if count >= size:
+            return f"{count / size:.1f} {unit}"
+    return f"{max(1, count >> 20)} MB"

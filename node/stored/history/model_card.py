@@ -1,0 +1,134 @@
+"""Credits beside an exported model. They differ between members, so they stay out of the weights."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from murmura.node.errors import NodeError
+from murmura.node.machine.host.files import write_atomically
+from murmura.node.stored.history.contributions import unit_of
+from murmura.node.stored.run.snapshot import is_snapshot
+from murmura.protocols.answers import Answers, answers_text
+from murmura.protocols.contributions.report import Entry, summarize
+from murmura.protocols.run import RunSpec
+from murmura.protocols.schema import encode
+from murmura.protocols.shown import shown
+from murmura.swarm.kinds.models.registry import model_kind
+
+_BEGIN: Final = b"<!-- murmura:begin (each export replaces this section) -->"
+_END: Final = b"<!-- murmura:end -->"
+_ADAPTER_CONFIG: Final = "adapter_config.json"
+_BASE_FROM_PEERS: Final = (
+    "these adapters refer to the base model in this node's state directory: to use the model"
+    " elsewhere, or after deleting the run, export it with `murmura export PATH --merged`, or get"
+    " the base model from the Hub with `hf download NAME` and export again"
+)
+
+
+def write_credits(
+    path: Path, run: RunSpec, step: int, entries: tuple[Entry, ...], answers: Answers | None = None
+) -> list[str]:
+    """Write a directory's model card, or a file's side file. Return warnings for the user."""
+    if is_snapshot(path):
+        return []
+    facts = {"run": run.name, "run_id": str(run.run_id), "mode": run.mode, "step": step}
+    facts |= summarize(entries, unit_of(run))
+    if answers is not None:
+        facts["answers"] = encode(answers)
+    side_file = path.with_name(f"{path.name}.contributions.json")
+    try:
+        if path.is_dir():
+            facts |= model_kind(run.model).provenance()
+            _write_card(path, facts)
+            if (path / _ADAPTER_CONFIG).exists():
+                return list(_adapter_warnings(facts))
+        elif entries or side_file.exists():
+            text = json.dumps(facts, indent=2) + "\n"
+            write_atomically(side_file, text.encode(), mode=path.stat().st_mode & 0o666)
+    except (NodeError, OSError) as error:
+        return [f"the model was exported without its list of contributors: {error}"]
+    return []
+
+
+def _adapter_warnings(facts: Mapping[str, Any]) -> Iterator[str]:
+    if facts.get("base_name") == "":
+        yield _BASE_FROM_PEERS
+    if facts.get("base_is_unconfirmed"):
+        yield (
+            f"these adapters refer to {facts['base_name']} on the Hub because the run does, but this"
+            " node got the model elsewhere: load them only if you trust that repository"
+        )
+    if bits := facts.get("base_bits"):
+        yield (
+            f"these adapters were trained on {bits}-bit weights, and other programs answer worse with"
+            " them on the published ones: `murmura export PATH --merged` writes the trained model"
+        )
+
+
+def _write_card(folder: Path, facts: Mapping[str, Any]) -> None:
+    """Keep whatever the user has written around the generated section."""
+    card = folder / "README.md"
+    library = "peft" if (folder / _ADAPTER_CONFIG).exists() else "transformers"
+    base = f"base_model: {json.dumps(name)}\n" if (name := facts.get("base_hub_name")) else ""
+    header = f"---\n{base}library_name: {library}\npipeline_tag: text-generation\ntags:\n- murmura\n---\n"
+    old = card.read_bytes() if card.exists() else header.encode()
+    # Only whole lines are markers, and no name can be a whole line.
+    marked = rb"^%s\r?$(?:(?!^%s).)*?^%s" % (re.escape(_BEGIN), re.escape(_BEGIN), re.escape(_END))
+    section = b"\n\n".join((_BEGIN, "\n".join(_lines(facts)).encode(), _END))
+    new, found = re.subn(marked, lambda _: section, old, count=1, flags=re.DOTALL | re.MULTILINE)
+    text = new if found else old + b"\n" + section + b"\n"
+    write_atomically(card, text, mode=folder.stat().st_mode & 0o666)
+
+
+def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
+    yield f"# {_literal(facts['run'])}\n"
+    yield (
+        f"Trained with Murmura in {facts['mode']} mode. This is step {facts['step']:,}"
+        f" of run `{facts['run_id']}`."
+    )
+    if "from_scratch" in facts:
+        yield "It was trained from scratch."
+    if "base_sha256" in facts:
+        base = _literal(facts["base_name"]) if facts["base_name"] else "received from peers"
+        if revision := facts.get("base_revision"):
+            base += f" at revision {_literal(revision)}"
+        yield f"\nBase model: {base} (hash {_literal(facts['base_sha256'])})."
+        if facts["base_bits"]:
+            yield f"Its weights were quantized to {facts['base_bits']} bits for training."
+    if "answers" in facts:
+        yield f"\n## Answers\n\n{answers_text(Answers.from_plain(facts['answers']))}."
+        yield (
+            "\nThe final model answered greedily, on the node that exported it. An answer is right if it"
+            " states the expected words or result and adds nothing. A possible paraphrase is undecided."
+        )
+        if facts["answers"].get("general"):
+            yield (
+                "General knowledge counts the answers that mention an expected word, to built-in English"
+                " questions that are never rehearsed."
+            )
+        yield "\nThe model may invent answers to questions that its data omits."
+    if not facts["contributors"]:
+        return
+    yield "\n## Contributors\n"
+    yield f"| Member | Peer ID | Accepted {facts['unit']} | Unconfirmed {facts['unit']} |"
+    yield "|---|---|--:|--:|"
+    for row in facts["contributors"]:
+        # Renderers disagree about a backslash before an escaped pipe, so use a broken bar.
+        name = _literal(row["name"].replace("|", "\N{BROKEN BAR}")) if row["name"] else "unnamed"
+        yield f"| {name} | `{row['peer_id']}` | {row['accepted']:,} | {row['unconfirmed']:,} |"
+    yield (
+        "\nThe counts cover the run up to the export. Accepted work was recorded by other members."
+        " Unconfirmed work, such as training alone, is self-reported. Members choose their own names."
+    )
+
+
+def _literal(text: str) -> str:
+    """Quote untrusted text as a code span, in which HTML, links and emphasis have no effect."""
+    text = shown(text)
+    fence = "`" * (1 + max(map(len, re.findall("`+", text)), default=0))
+    padding = " " if "`" in text else ""
+    return f"{fence}{padding}{text}{padding}{fence}"

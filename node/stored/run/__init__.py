@@ -1,0 +1,1 @@
+"""A run on this node: how it was chosen, its members, and where its files are."""

@@ -1,0 +1,1 @@
+"""Reads a run file, and explains its mistakes."""

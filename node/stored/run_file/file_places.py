@@ -1,0 +1,67 @@
+"""The local paths of the files that a run identifies by hash: the model and the text."""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from murmura.node.stored.run_file.reading import refused_pattern
+from murmura.protocols.run import RunSpec
+from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.model_files.folder import folder_of
+
+log = logging.getLogger(__name__)
+
+MODEL: Final = "model"
+"""In a run's directory: a link to the user's model, or to a download in `node.stored.run.model_store`."""
+TEXT: Final = "text"
+"""In a run's directory: the text downloaded from members."""
+OWN_TEXT: Final = "own-text"
+"""In a run's directory: this machine's own text, in the form that members download."""
+
+
+def with_model_folder(run: RunSpec, chosen: str, folder: Path) -> RunSpec:
+    """Return the run with its model path from the settings, else the run file, else the last start.
+
+    Args:
+      chosen: the setting `model`.
+      folder: the run's directory, private to this node.
+    """
+    here = folder / MODEL
+    place = chosen or run.model.folder or str(here)
+    place = str(folder_of(Path(place).expanduser()))
+    return dataclasses.replace(run, model=run.model.located_at(place))
+
+
+def text_from_members(run: RunSpec, node_options: NodeOptions, folder: Path) -> Path | None:
+    """Return the path for text downloaded from members; None if this node has its own or needs none."""
+    if run.data.shared_file is None or refused_pattern(run, node_options) is None:
+        return None
+    return folder / TEXT
+
+
+def who_gets(*, private: bool) -> str:
+    """Say who can download the text that a node serves."""
+    if private:
+        return "anyone with the invite can download the run's text"
+    return "the run is public, so anyone who finds it can download its text"
+
+
+def remember_model_folder(run: RunSpec, folder: Path) -> None:
+    """Link to the model directory, so that the next start finds it without a flag."""
+    model = run.model
+    here = folder / MODEL
+    if not model.folder:
+        return
+    place = Path(model.folder).absolute()
+    if place == here or (here.exists() and not here.is_symlink()):
+        return
+    try:
+        with suppress(FileNotFoundError):
+            here.unlink()
+        here.symlink_to(place)
+    except OSError as error:  # training continues without it
+        log.warning("cannot save the model's path for the next start: %s", error.strerror)

@@ -1,0 +1,135 @@
+"""What a node does, and why it does not train. The state `serving` covers training, helping and more."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, Literal, TypeAlias
+
+from murmura.node.stored.status_view.members import Members
+from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
+from murmura.node.stored.status_view.stages import Stage
+from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.shown import duration, listed
+
+Tone: TypeAlias = Literal["good", "idle", "bad"]
+
+_BY_ROLE: Final = {"helps": "helping", "standby": "on standby"}
+_GOOD: Final = ("training", "finished", *_BY_ROLE.values())
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Activity:
+    word: str
+    """`training`, `waiting`, `paused` and so on."""
+    detail: str
+    """The text that follows the word: for how long, and why."""
+    tone: Tone
+    is_finished: bool
+    idle_reason: str
+    """Why this node does not take part in training; empty if it does."""
+    waiting_for: str
+    seconds_left: float | None
+    """None while the run stands still."""
+    summary: str
+    """The answer to whether the node is training."""
+
+
+def activity(state: str, facts: Section, *, healthy: bool, lacks_stage: bool = False) -> str:
+    """Return the word for what a node does.
+
+    Args:
+      facts: the mode's section of the status.
+    """
+    if state != LifecycleState.SERVING:
+        return state
+    if facts.get("finished"):
+        return "finished"
+    if facts.get("role") in _BY_ROLE:
+        return _BY_ROLE[facts["role"]]
+    # Short waits for other members are a part of training.
+    is_stalled = lacks_stage or (facts.get("waiting_for") and not (healthy and facts.get("step")))
+    return "training" if facts.get("in_run") and not is_stalled else "waiting"
+
+
+def remote_activity(status: Status) -> str:
+    """Return what another node does. Its public status does not say whether the run has finished."""
+    state: str = status["state"]
+    if state != LifecycleState.SERVING:
+        return state
+    return _BY_ROLE.get(status.get("role") or "", "active")
+
+
+def activity_of(report: Status, members: Members, stages: Sequence[Stage]) -> Activity:
+    section = section_of(report)
+    state = report["life"]["state"]
+    is_finished = bool(section.get("finished"))
+    missing = [f"stage {stage.number}" for stage in stages if stage.is_missing]
+    word = activity(state, section, healthy=report["healthy"], lacks_stage=bool(missing))
+    waiting_for = members.named(_awaited(report, members, missing))
+    stands_still = missing or is_finished or word in ("waiting", LifecycleState.PAUSED)
+    seconds_left = None if stands_still else report["run"].get("seconds_left")
+    reason = members.named(_reason(report))
+    is_idle = state == LifecycleState.PAUSED or not (
+        is_finished or waiting_for or _has_started(state, section)
+    )
+    since = duration(report["life"]["since_seconds"])
+    is_serving = state == LifecycleState.SERVING
+    return Activity(
+        word=word,
+        detail=f"; active for {since}" if is_serving else f" for {since}: {reason}",
+        tone="bad" if not report["healthy"] else "good" if word in _GOOD else "idle",
+        is_finished=is_finished,
+        idle_reason=reason if is_idle else "",
+        waiting_for=waiting_for,
+        seconds_left=seconds_left,
+        summary=f"no: {reason}" if is_idle else _progress(section, waiting_for, seconds_left),
+    )
+
+
+def _has_started(state: str, section: Section) -> bool:
+    step = section.get("step")
+    is_loading = state in (LifecycleState.JOINING, LifecycleState.SYNCING) and not step
+    return bool(section.get("up")) and step is not None and not is_loading
+
+
+def _awaited(report: Status, members: Members, missing: Sequence[str]) -> str:
+    section = section_of(report)
+    if section.get("finished"):
+        peers = service_of(report, "completion").get("awaited", ())
+        names = sorted(members.name_of(peer) for peer in peers if peer not in members.absent)
+        return f"{listed(names)} to get the final model" if names else ""
+    return section.get("waiting_for") or (f"a host for {listed(missing)}" if missing else "")
+
+
+def _reason(report: Status) -> str:
+    """Say why the node is in its state, and when a pause ends."""
+    reason: str = report["life"]["reason"]
+    if report["life"]["state"] != LifecycleState.PAUSED:
+        return reason.removeprefix(f"{report['run']['mode']}: ")
+    pausing = service_of(report, "pausing")
+    reason = pausing.get("reason") or reason
+    if (left_s := pausing.get("seconds_left")) is not None:
+        return f"{reason}; resumes in {duration(left_s)}"
+    if "needs_resume" not in pausing:  # an earlier daemon
+        return reason
+    end = "`murmura resume` ends the pause" if pausing["needs_resume"] else "resumes after that"
+    return f"{reason}; {end}"
+
+
+def _progress(section: Section, waiting_for: str, left_s: float | None) -> str:
+    step = section.get("step")
+    steps = section.get("steps")
+    parts = [f"waiting for {waiting_for}"] if waiting_for else []
+    if section.get("finished"):
+        parts.insert(0, "finished (save the model with `murmura export PATH`)")
+    elif waiting_for:
+        if left_s and step:  # a pipeline's leader always waits for something
+            parts.append(f"{duration(left_s)} of training left")
+    elif steps is not None and (step or 0) >= steps:
+        parts.append("finishing")
+    else:
+        parts.append("yes" if left_s is None else f"yes, {duration(left_s)} left")
+    if step is not None:
+        parts.append(f"step {step:,}" + (f" of {steps:,}" if steps else ""))
+    return "; ".join(parts)

@@ -1,0 +1,36 @@
+"""Contributions as text."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from murmura.node.stored.status_view.members import name_of
+from murmura.protocols.shown import shown
+
+_NAMED_MAX: Final = 8
+_LEADERS: Final = 3
+"""Only these are named in a larger group."""
+
+
+def contributions_text(table: Mapping[str, Any], own: str = "") -> str:
+    """List the largest contributors of a summarized table, and the peer `own`; empty without any."""
+    rows = table.get("contributors", ())
+    count = _NAMED_MAX if len(rows) <= _NAMED_MAX else _LEADERS
+    named = [row for rank, row in enumerate(rows) if rank < count or row["peer_id"] == own]
+    parts = [
+        f"{shown(row['name'] or name_of(row['peer_id'], {}))} {_work(row, table['unit'])}"
+        for row in named
+    ]
+    if len(rows) > len(named):
+        parts.append(f"{len(rows) - len(named)} more")
+    return "; ".join(parts)
+
+
+def _work(row: Mapping[str, Any], unit: str) -> str:
+    """Nobody confirms the work of a member that trains alone, which must not read as a rejection."""
+    accepted = row["accepted"]
+    unconfirmed = row["unconfirmed"]
+    if unconfirmed and not accepted:
+        return f"{unconfirmed:,} {unit} (self-reported)"
+    return f"{accepted:,} {unit}" + (f" (+{unconfirmed:,} unconfirmed)" if unconfirmed else "")

@@ -1,0 +1,95 @@
+"""The parts of a status that are shown as a label and a sentence."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from murmura.node.stored.status_view.members import Members
+from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
+from murmura.node.stored.status_view.stages import Stage
+from murmura.protocols.answers import Answers, general_text, score_text
+from murmura.protocols.shown import counted, size_text
+
+
+@dataclass(frozen=True, slots=True)
+class Fact:
+    label: str
+    text: str
+
+
+def work_facts(report: Status) -> Iterator[Fact]:
+    """Describe this node's device, data and experts."""
+    section = section_of(report)
+    if section.get("device") not in (None, "cpu"):
+        yield Fact("devices", section["device"])
+    for line in section.get("own_data") or ():
+        yield Fact("data", line)
+    if "own_expert" in (holding := service_of(report, "holding") or section):
+        yield Fact("experts", "; ".join(experts_of(holding)))
+
+
+def experts_of(section: Section) -> tuple[str, str]:
+    """Say how many routed experts this node stores, and who else has its own."""
+    own = section["own_expert"]
+    copies = counted(section["copies"], "connected member")
+    yours = f"yours: {own}, confirmed by {copies}" if own else "yours: not published"
+    return f"{counted(section['experts'], 'expert')} stored", yours
+
+
+def score_facts(answers: Answers) -> Iterator[Fact]:
+    for label, score in (("taught rows", answers.taught), ("held-out rows", answers.held_out)):
+        if score is not None:
+            yield Fact(label, score_text(score))
+    if answers.general:
+        yield Fact("general knowledge", general_text(answers.general))
+
+
+def pipeline_facts(section: Section, members: Members, stages: Sequence[Stage]) -> Iterator[Fact]:
+    """Name the bottleneck. Timings no longer apply once a stage is missing."""
+    if not (stages and (limit := section.get("bottleneck"))):
+        return
+    if limit["kind"] == "missing_host" or not any(stage.is_missing for stage in stages):
+        yield Fact("bottleneck", members.named(limit["text"]))
+        if section["recut"]:
+            yield Fact("advice", section["recut"]["text"])
+
+
+def averaging_facts(section: Section) -> Iterator[Fact]:
+    """Say when each part of a collective run's model was last averaged."""
+    rows = section.get("fragments", ())
+    for number, row in enumerate(rows, 1):
+        step = row["averaged_at_step"]
+        since = row["steps_not_averaged"]
+        facts = [f"last averaged at step {step:,}" if step else "not averaged yet"]
+        facts += [f"{counted(since, 'local step')} since"] if since and step else []
+        facts += [] if row["round"] == "none" else ["averaging now"]
+        yield Fact(f"part {number} of the model" if len(rows) > 1 else "model", "; ".join(facts))
+
+
+def membership_facts(report: Status) -> Iterator[Fact]:
+    """Describe the latest amendment, the team, and this node's connection and traffic."""
+    for item in service_of(report, "amendments").get("applied", ())[-1:]:
+        when = "" if item["step"] is None else f" at step {item['step']:,}"
+        yield Fact("amendment", f"{item['number']}{when}: {item['summary']}")
+    team = service_of(report, "team")
+    if team.get("queued"):
+        yield Fact("team", f"run {team['number']}; queued: {', '.join(team['queued'])}")
+    elif team.get("following"):
+        yield Fact("team", f"run {team['number']}; this node follows the owner's later runs")
+    network = report["network"]
+    if network.get("reachable"):
+        yield Fact("reachable", _reachable(network))
+    if network.get("sent_bytes"):
+        sent, received = (size_text(network[key]) for key in ("sent_bytes", "received_bytes"))
+        yield Fact("traffic", f"{sent} sent and {received} received since startup")
+    if "month_bytes" in (pausing := service_of(report, "pausing")):
+        used, most = (size_text(pausing[key]) for key in ("month_bytes", "month_bytes_max"))
+        yield Fact("allowance", f"{used} of {most} used this month")
+
+
+def _reachable(network: Section) -> str:
+    way: str = network["reachable"]
+    if way == "through members":
+        return f"through {counted(network['reachable_through'], 'member')}"
+    return "no; `murmura doctor` suggests a fix" if way == "no" else way

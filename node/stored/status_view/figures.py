@@ -1,0 +1,103 @@
+"""The measurements of a run's progress."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from murmura.node.stored.status_view.activity import Activity
+from murmura.node.stored.status_view.members import Members
+from murmura.node.stored.status_view.sections import Section, Status, section_of
+from murmura.protocols.shown import duration
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Figures:
+    """A figure is None while it is unknown, and in a mode that lacks it."""
+
+    step: int | None
+    steps: int | None
+    loss: float | None
+    validation_loss: float | None
+    validation_step: int | None
+    initial_loss: float | None
+    best_loss: float | None
+    best_step: int | None
+    samples_per_second: float | None
+    run_samples_per_second: float | None
+    speedup: float | None
+    local_batch: int | None
+    local_steps: int | None
+    round_seconds: float | None
+    members: int | None
+    """The members that take part, including this node."""
+
+
+@dataclass(frozen=True, slots=True)
+class Tile:
+    """A figure as the live displays show it."""
+
+    label: str
+    text: str | None
+
+
+def figure_text(value: float | None) -> str | None:
+    """`0.1235`, `15,080`."""
+    if value is None:
+        return None
+    return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.4g}"
+
+
+def figures_of(report: Status, members: Members, activity: Activity) -> Figures:
+    section = section_of(report)
+    count = section.get("peers")
+    present = {members.own_id, *(each.peer_id for each in members.others if each.takes_part)}
+    if count and any(row["peer_id"] not in present for row in section.get("members", ())):
+        count = min(count, len(present))
+    rates = {} if activity.word == "waiting" else section
+    return Figures(
+        step=section.get("step"),
+        steps=section.get("steps"),
+        loss=section.get("loss"),
+        validation_loss=section.get("held_out_loss"),
+        validation_step=_validation_step(report.get("history")),
+        initial_loss=section.get("initial_held_out_loss"),
+        best_loss=section.get("best_held_out_loss"),
+        best_step=section.get("best_step"),
+        samples_per_second=rates.get("samples_per_second"),
+        run_samples_per_second=rates.get("run_samples_per_second"),
+        speedup=section.get("speedup"),
+        local_batch=section.get("local_batch"),
+        local_steps=section.get("local_steps"),
+        round_seconds=section.get("round_seconds"),
+        members=count,
+    )
+
+
+def _validation_step(history: Section | None) -> int | None:
+    """Return the step of the latest validation, if the curves were fetched with the status."""
+    points = (history or {}).get("validation")
+    return int(points[-1][0]) if points else None
+
+
+def tiles_of(figures: Figures, activity: Activity) -> Iterator[Tile]:
+    step = figure_text(figures.step)
+    rate = figures.run_samples_per_second or figures.samples_per_second
+    yield Tile("step", f"{step} of {figures.steps:,}" if step and figures.steps else step)
+    yield Tile("training loss", figure_text(figures.loss))
+    validation = figure_text(figures.validation_loss)
+    since = "" if figures.validation_step is None else f" at {figures.validation_step:,}"
+    yield Tile("validation loss", validation and validation + since)
+    yield Tile("samples/s", figure_text(rate))
+    yield Tile("members", figure_text(figures.members))
+    if activity.seconds_left is not None:
+        yield Tile("time left", duration(activity.seconds_left))
+    if figures.speedup is not None:
+        yield Tile("throughput", f"{figures.speedup:.1f}x")
+    if figures.local_batch:
+        yield Tile("local batch", figure_text(figures.local_batch))
+        yield Tile("round length", f"{figures.round_seconds:.1f} s")
+    if figures.best_loss is not None:
+        yield Tile("initial validation loss", figure_text(figures.initial_loss))
+        best = f"best validation loss (step {figures.best_step:,})"
+        yield Tile(best, figure_text(figures.best_loss))

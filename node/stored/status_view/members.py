@@ -1,0 +1,110 @@
+"""The members that are present, and what they are called."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from murmura.node.stored.status_view.sections import Status, section_of, service_of
+from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.shown import counted
+
+_NAMED_MAX: Final = 8
+_SKEW_MIN_S: Final = 0.5
+_COMMAND_OR_SHORT_ID: Final = re.compile(r"`[^`]*`|\b\w{8}\b")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Member:
+    peer_id: str
+    label: str
+    """The name, with remarks such as `(paused)`."""
+    takes_part: bool
+    """The mode lists this member, as it does not list a helper."""
+    problem: str
+    """In the member's own words."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Members:
+    own_id: str
+    others: tuple[Member, ...]
+    absent: tuple[str, ...]
+    """The IDs of peers that have left or died. A mode may list them for minutes."""
+    names: dict[str, str]
+    summary: str
+
+    def name_of(self, peer: str) -> str:
+        return name_of(peer, self.names)
+
+    def named(self, text: str) -> str:
+        """Replace short IDs with names, except in the commands that the text suggests."""
+        names = {name_of(peer, {}): name for peer, name in self.names.items()}
+        return _COMMAND_OR_SHORT_ID.sub(lambda match: names.get(match[0], match[0]), text)
+
+
+def name_of(peer: str, names: Mapping[str, str]) -> str:
+    """Return a peer's display name, or else its short ID."""
+    return names.get(peer) or peer[-8:]
+
+
+def by_name(peers: Iterable[str], names: Mapping[str, str]) -> list[str]:
+    """Sort peers by their display names, with the unnamed ones last."""
+    return sorted(peers, key=lambda peer: (peer not in names, names.get(peer, ""), peer))
+
+
+def members_of(report: Status) -> Members:
+    own_id = report["node"]["peer_id"]
+    names = _names(report)
+    presence = service_of(report, "presence")
+    absent = tuple(row["peer_id"] for row in presence.get("absent", ()))
+    reports = {row["peer_id"]: row for row in presence.get("reports", ())}
+    listed = {row["peer_id"] for row in section_of(report).get("members", ())}
+
+    def member(peer: str) -> Member:
+        reported = reports.get(peer, {})
+        remarks = ["paused"] if reported.get("state") == LifecycleState.PAUSED else []
+        remarks += ["relayed"] if peer in report["network"].get("relayed_peers", ()) else []
+        return Member(
+            peer_id=peer,
+            label=name_of(peer, names) + (f" ({', '.join(remarks)})" if remarks else ""),
+            takes_part=peer in listed and "paused" not in remarks,
+            problem=reported.get("problem") or "",
+        )
+
+    others = tuple(map(member, by_name({*listed, *reports} - {own_id, *absent}, names)))
+    summary = ", ".join([names[own_id], *_company(report, others), *_skew(report)])
+    return Members(own_id=own_id, others=others, absent=absent, names=names, summary=summary)
+
+
+def _names(report: Status) -> dict[str, str]:
+    """The table of contributions also names the members that left before this node started."""
+    node = report["node"]
+    credited = service_of(report, "contributions").get("contributors", ())
+    return {
+        **{row["peer_id"]: row["name"] for row in credited if row["name"]},
+        **report["network"].get("names", {}),
+        node["peer_id"]: node.get("name") or "this node",
+    }
+
+
+def _company(report: Status, others: tuple[Member, ...]) -> list[str]:
+    network = report["network"]
+    presence = service_of(report, "presence")
+    if presence.get("others_left") and not others:
+        return ["the other members have left"]
+    if (alone := network.get("alone_since")) and not presence.get("reports"):
+        return [f"alone since {alone}"]
+    if others:
+        more = [f"{len(others) - _NAMED_MAX} more"] if len(others) > _NAMED_MAX else []
+        return [member.label for member in others[:_NAMED_MAX]] + more
+    if peers := presence.get("responding", network["peers"]):
+        return [f"{counted(peers, 'peer')} connected"]
+    return ["no other member responds" if presence.get("absent") else "no other members yet"]
+
+
+def _skew(report: Status) -> list[str]:
+    skew_s = report["network"]["clock_skew_seconds"] or 0.0
+    return [f"clock off by {skew_s:+.1f} s"] if abs(skew_s) >= _SKEW_MIN_S else []

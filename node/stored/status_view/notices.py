@@ -1,0 +1,79 @@
+"""Everything in a status that needs the operator's attention, most urgent first."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from itertools import groupby
+from typing import Literal
+
+from murmura.node.stored.status_view.members import Members
+from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
+from murmura.protocols.reach import NO_WAY_IN
+
+
+@dataclass(frozen=True, slots=True)
+class Notice:
+    kind: Literal["problem", "address", "warning", "member", "suspect"]
+    """Only a `problem` makes this node unhealthy. An `address` could not be dialled."""
+    text: str
+    is_quoted: bool = False
+    """A peer wrote the text, so the commands in it are not meant for this node."""
+
+
+def problems_of(report: Status) -> list[str]:
+    """Return each problem as one line, without pointers to JSON keys."""
+    lines = (" ".join(reason.split()) for reason in report["unhealthy_reasons"])
+    return [line.removesuffix("; see services.joining.dialled") for line in lines]
+
+
+def notices_of(report: Status, members: Members) -> Iterator[Notice]:
+    for problem in report["unhealthy_reasons"]:
+        yield Notice("problem", members.named(problem))
+    is_settled = report["network"]["peers"] or service_of(report, "presence").get("others_left")
+    if not (report["healthy"] and is_settled):
+        for failure in failed_dials(service_of(report, "joining")):
+            yield Notice("address", failure)
+    for warning in filter(None, _warnings(report)):
+        yield Notice("warning", members.named(warning))
+    for member in members.others:
+        if member.problem:
+            text = f"{members.name_of(member.peer_id)} reports: {members.named(member.problem)}"
+            yield Notice("member", text, is_quoted=True)
+    for row in section_of(report).get("suspects", ()):
+        yield Notice("suspect", _suspect(row, members))
+
+
+def abridged(notices: Iterable[Notice], most: int) -> Iterator[Notice]:
+    """Keep at most `most` of each kind of notice whose number grows with the run, and count the rest."""
+    for kind, group in groupby(notices, key=lambda notice: notice.kind):
+        found = list(group)
+        if kind not in ("problem", "warning") and len(found) > most + 1:
+            rest = f"{len(found) - most} more; `murmura status --all` lists them"
+            found[most:] = [Notice(kind, rest)]
+        yield from found
+
+
+def failed_dials(service: Section) -> Iterator[str]:
+    for dialled in service.get("dialled", ()):
+        if not dialled["ok"]:
+            yield f"{dialled['address']}: {dialled['reason']}"
+
+
+def _warnings(report: Status) -> Iterator[str | None]:
+    yield from section_of(report).get("warnings", ())
+    yield service_of(report, "team").get("warning")
+    for name in ("relay", "history", "contributions"):
+        yield service_of(report, name).get("problem")
+    if report["network"].get("no_way_in"):
+        yield NO_WAY_IN
+
+
+def _suspect(row: Section, members: Members) -> str:
+    """A suspect keeps its full ID, because it may have taken another member's name."""
+    peer = row["peer_id"]
+    who = f"{members.names[peer]} ({peer})" if peer in members.names else peer
+    if (rounds := row.get("suspended_rounds")) is None:
+        return f"{who}: {row['reason']}; this node refuses its models"
+    effect = f"suspended, rounds left: {rounds}" if rounds else "ignored in this node's shard"
+    return f"{who}: {row['reason']}; {effect}"

@@ -1,0 +1,78 @@
+"""The view of other nodes' public statuses, which `murmura top` lists."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from murmura.node.stored.status_view.activity import remote_activity
+from murmura.node.stored.status_view.members import name_of
+from murmura.node.stored.status_view.sections import Section
+from murmura.protocols.shown import shown_all
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeRow:
+    """One node. No string in it has a control character."""
+
+    address: str
+    name: str
+    activity: str
+    """What the node does, or why that is unknown."""
+    responds: bool = False
+    has_details: bool = False
+    seconds: float | None = None
+    run_name: str | None = None
+    mode: str | None = None
+    role: str | None = None
+    step: int | None = None
+    peers: int | None = None
+    accepted: str | None = None
+    problem: str | None = None
+    """In the node's own words."""
+
+
+def rows_of(nodes: Sequence[Section]) -> list[NodeRow]:
+    """Interpret the `nodes` of `murmura top --json`."""
+    accepted = _accepted(nodes)
+    return [_row(shown_all(node), accepted.get(_peer_id(node))) for node in nodes]
+
+
+def _row(node: Section, accepted: str | None) -> NodeRow:
+    status = node["status"]
+    name = (status or {}).get("name") or node.get("name") or name_of(_peer_id(node), {})
+    row = NodeRow(address=node["address"], name=name, activity="", accepted=accepted)
+    if status is None:
+        return replace(row, activity=node["problem"])
+    if status["state"] is None:
+        return replace(row, activity="up; its run is private", responds=True)
+    return replace(
+        row,
+        activity=remote_activity(status),
+        responds=True,
+        has_details=True,
+        seconds=status["state_seconds"],
+        run_name=status["run_name"],
+        mode=status["mode"],
+        role=status["role"],
+        step=status["step"],
+        peers=status["peers"],
+        problem=node.get("reported_problem"),
+    )
+
+
+def _accepted(rows: Sequence[Section]) -> dict[str, str]:
+    """Return the median of what the other nodes have recorded for each peer."""
+    statuses = {_peer_id(row): row["status"] for row in rows if row["status"]}
+    figures: dict[str, list[tuple[int, str]]] = {}
+    for witness, status in statuses.items():
+        table = status.get("contributions", {})
+        for peer, entry in {e["peer_id"]: e for e in table.get("contributors", ())}.items():
+            if peer != witness and statuses.get(peer, status)["run"] == status["run"]:
+                figures.setdefault(peer, []).append((entry["accepted"], table["unit"]))
+    medians = {peer: sorted(found)[(len(found) - 1) // 2] for peer, found in figures.items()}
+    return {peer: f"{count:,} {unit}" for peer, (count, unit) in medians.items()}
+
+
+def _peer_id(row: Section) -> str:
+    return str(row["address"].rpartition("/")[2])

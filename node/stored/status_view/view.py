@@ -1,0 +1,112 @@
+"""The view of a node's own status."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+
+from murmura.node.stored.status_view.activity import Activity, activity_of
+from murmura.node.stored.status_view.contributions import contributions_text
+from murmura.node.stored.status_view.facts import (
+    Fact,
+    averaging_facts,
+    membership_facts,
+    pipeline_facts,
+    score_facts,
+    work_facts,
+)
+from murmura.node.stored.status_view.figures import Figures, Tile, figures_of, tiles_of
+from murmura.node.stored.status_view.members import Members, members_of
+from murmura.node.stored.status_view.notices import Notice, notices_of, problems_of
+from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
+from murmura.node.stored.status_view.stages import Stage, stages_of
+from murmura.protocols.answers import Answers, answers_text
+from murmura.protocols.schema import SchemaError
+from murmura.protocols.shown import shown_all
+from murmura.swarm.hosting.progress import TaskProgress
+
+
+@dataclass(frozen=True, slots=True)
+class Sample:
+    """A text that the model has written."""
+
+    prefix: str
+    step: int
+    prompt: str
+    text: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StatusView:
+    """What the displays show of one status. No string in it has a control character."""
+
+    run_name: str
+    run_id: str
+    mode: str
+    activity: Activity
+    notices: tuple[Notice, ...]
+    figures: Figures
+    tiles: tuple[Tile, ...]
+    members: Members
+    computing: str
+    """The position within a long step."""
+    answers: str
+    scores: tuple[Fact, ...]
+    """The parts of `answers`."""
+    samples: tuple[Sample, ...]
+    work: tuple[Fact, ...]
+    stages: tuple[Stage, ...]
+    findings: tuple[Fact, ...]
+    averaging: tuple[Fact, ...]
+    accepted: str
+    membership: tuple[Fact, ...]
+
+
+def view_of(status: Status) -> StatusView:
+    """Interpret the data of `murmura status --json`."""
+    report = shown_all({**status, "unhealthy_reasons": problems_of(status)})
+    run = report["run"]
+    section = section_of(report)
+    members = members_of(report)
+    stages = tuple(stages_of(section, members))
+    activity = activity_of(report, members, stages)
+    figures = figures_of(report, members, activity)
+    answers = _answers(section)
+    score = answers_text(answers)
+    task = report.get("computing")
+    return StatusView(
+        run_name=run["name"] or "(not fetched yet)",
+        run_id=run["run_id"][:8],
+        mode=run["mode"] or "",
+        activity=activity,
+        notices=tuple(notices_of(report, members)),
+        figures=figures,
+        tiles=tuple(tiles_of(figures, activity)),
+        members=members,
+        computing=str(TaskProgress(*(task[f.name] for f in fields(TaskProgress)))) if task else "",
+        answers=score and f"{score}; `murmura eval --limit 0` asks all rows",
+        scores=tuple(score_facts(answers)),
+        samples=tuple(
+            Sample(prefix, item["step"], item["prompt"], item["text"])
+            for prefix, item in samples_of(section)
+        ),
+        work=tuple(work_facts(report)),
+        stages=stages,
+        findings=tuple(pipeline_facts(section, members, stages)),
+        averaging=tuple(averaging_facts(section)) if run["mode"] == "collective" else (),
+        accepted=contributions_text(service_of(report, "contributions"), members.own_id),
+        membership=tuple(membership_facts(report)),
+    )
+
+
+def samples_of(section: Section) -> list[tuple[str, Section]]:
+    """Return the generated samples, each with a prefix that tells them apart."""
+    taught = section.get("taught_sample")
+    found = [("held out: " if taught else "", section.get("sample")), ("taught: ", taught)]
+    return [(prefix, item) for prefix, item in found if item]
+
+
+def _answers(section: Section) -> Answers:
+    try:
+        return Answers.from_plain(section.get("answers") or {})
+    except SchemaError:  # absent, or from a later daemon
+        return Answers(step=0)
