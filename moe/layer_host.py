@@ -20,12 +20,7 @@ from murmura.moe.rpcs import LAYER
 from murmura.moe.server import Expert, ExpertServer, as_refusals
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.moe.layer_calls import (
-    BackwardPass,
-    LayerCall,
-    LayerReply,
-    Microbatch,
-)
+from murmura.protocols.moe.layer_calls import BackwardPass, LayerCall, LayerReply, Microbatch
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor

@@ -10,10 +10,7 @@ import trio
 
 from murmura.moe.rpcs import MEMBERS
 from murmura.protocols.ids import PeerID
-from murmura.protocols.moe.result.messages import (
-    Message,
-    Report,
-)
+from murmura.protocols.moe.result.messages import Message, Report
 from murmura.protocols.moe.safeguard import REPORT_LIFE_S
 from murmura.swarm.calls import CALL_FAILURES, Caller
 

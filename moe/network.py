@@ -24,13 +24,7 @@ from murmura.moe.server import ExpertServer, answer_rows_untrusted
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.dispatch import ELSEWHERE, Absent, Dispatch, kind_of
-from murmura.protocols.moe.messages import (
-    Backward,
-    Forward,
-    Message,
-    Output,
-    Stepped,
-)
+from murmura.protocols.moe.messages import Backward, Forward, Message, Output, Stepped
 from murmura.protocols.moe.result.setbacks import SeenVersions
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.moe.view import HostRecord

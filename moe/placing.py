@@ -14,13 +14,7 @@ from typing import Any, Final, assert_never
 import trio
 from torch import Tensor
 
-from murmura.moe.disk import (
-    ExpertDisk,
-    part_kept,
-    part_name,
-    part_of,
-    snapshot_name,
-)
+from murmura.moe.disk import ExpertDisk, part_kept, part_name, part_of, snapshot_name
 from murmura.moe.losses import Losses
 from murmura.moe.peer import ExpertPeer
 from murmura.moe.replicating import ReplicaPlacing
@@ -86,13 +80,7 @@ from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.moe.view import HostRecord
 from murmura.protocols.replies import ErrorCode
 from murmura.protocols.run import OptimizerSpec
-from murmura.swarm.calls import (
-    CALL_FAILURES,
-    Caller,
-    CallError,
-    Incoming,
-    Refusal,
-)
+from murmura.swarm.calls import CALL_FAILURES, Caller, CallError, Incoming, Refusal
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.driver import Driver
 from murmura.swarm.hosting.compute import ComputeThread

@@ -15,14 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.gossip import daemons
-from benchmarks.gossip.cases import (
-    LIARS,
-    LIARS_AMONG_NEIGHBOURS,
-    PEERS,
-    Job,
-    rounds_until,
-    run,
-)
+from benchmarks.gossip.cases import LIARS, LIARS_AMONG_NEIGHBOURS, PEERS, Job, rounds_until, run
 from benchmarks.gossip.liars import LIES
 from benchmarks.gossip.plots import draw
 from benchmarks.gossip.report import all_cases, with_liars

@@ -22,11 +22,7 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.averaging.averaging import Averaging
-from murmura.protocols.averaging.calls import (
-    CallMessage,
-    ChunkCall,
-    MeanCall,
-)
+from murmura.protocols.averaging.calls import CallMessage, ChunkCall, MeanCall
 from murmura.protocols.averaging.events import (
     AveragingEffect,
     AveragingEvent,

@@ -37,11 +37,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode
 from murmura.swarm.averaging.clipping import clipped_mean
-from murmura.swarm.averaging.codecs import (
-    Codec,
-    codec_at,
-    decode_untrusted,
-)
+from murmura.swarm.averaging.codecs import Codec, codec_at, decode_untrusted
 from murmura.swarm.averaging.commitments import NotCommittedError, Promise
 from murmura.swarm.averaging.cut import Cut
 from murmura.swarm.averaging.encoded import Vector

@@ -13,19 +13,10 @@ from murmura.protocols.averaging.calls import MeanCall
 from murmura.protocols.averaging.events import FetchMean
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.swarm.averaging.codecs import (
-    Codec,
-    codec_at,
-    decode_untrusted,
-)
+from murmura.swarm.averaging.codecs import Codec, codec_at, decode_untrusted
 from murmura.swarm.averaging.commitments import Committer, OwnUpdate
 from murmura.swarm.averaging.cut import Cut
-from murmura.swarm.averaging.exchange import (
-    Chunks,
-    ExchangeFailedError,
-    Mean,
-    digest_of,
-)
+from murmura.swarm.averaging.exchange import Chunks, ExchangeFailedError, Mean, digest_of
 from murmura.swarm.averaging.rpcs import AVERAGING
 from murmura.swarm.averaging.tools import Bytes, Chunk, Tools, buffers_for, byte_count
 from murmura.swarm.calls import CALL_FAILURES

@@ -8,10 +8,7 @@ from typing import Any, Final
 
 import trio
 
-from murmura.protocols.collective.messages import (
-    FragmentStatus,
-    StatusWanted,
-)
+from murmura.protocols.collective.messages import FragmentStatus, StatusWanted
 from murmura.protocols.ids import PeerID
 from murmura.swarm.calls import CALL_FAILURES, Caller
 from murmura.swarm.collective.rpcs import COLLECTIVE

@@ -32,11 +32,7 @@ from murmura.swarm.files.weights import (
     tensor_spans,
 )
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.model_files.folder import (
-    PARTIAL_LIST,
-    SPARSE_SUFFIX,
-    is_weight_file,
-)
+from murmura.swarm.model_files.folder import PARTIAL_LIST, SPARSE_SUFFIX, is_weight_file
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.state.chunks import FetchError
 from murmura.swarm.state.files import replacing, sync_path, write_all

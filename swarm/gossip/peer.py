@@ -18,13 +18,7 @@ from typing import Any, Final, assert_never
 import trio
 from torch import Tensor
 
-from murmura.protocols.core import (
-    Blame,
-    Left,
-    LookForContacts,
-    Send,
-    Trained,
-)
+from murmura.protocols.core import Blame, Left, LookForContacts, Send, Trained
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.formats import Format
 from murmura.protocols.gossip.catching_up import LEAD_MIN
@@ -70,11 +64,7 @@ from murmura.protocols.gossip.messages import (
     signed_bytes,
 )
 from murmura.protocols.ids import PeerID
-from murmura.swarm.calls import (
-    CALL_FAILURES,
-    Answer,
-    Incoming,
-)
+from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.gossip.arithmetic import Averaging

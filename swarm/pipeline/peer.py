@@ -47,19 +47,9 @@ from murmura.protocols.pipeline.events import (
 )
 from murmura.protocols.pipeline.grants import Verifier, statement
 from murmura.protocols.pipeline.member import Ledger
-from murmura.protocols.pipeline.messages import (
-    Announcement,
-    HeldState,
-    Lease,
-    Message,
-)
+from murmura.protocols.pipeline.messages import Announcement, HeldState, Lease, Message
 from murmura.protocols.pipeline.progress import reduce_bytes_max, transfer_s, work_s_max
-from murmura.protocols.pipeline.restart_messages import (
-    GoBack,
-    Offer,
-    RestartCast,
-    Running,
-)
+from murmura.protocols.pipeline.restart_messages import GoBack, Offer, RestartCast, Running
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.trainer import Trainer
@@ -85,13 +75,7 @@ from murmura.protocols.ports import VerifySignature
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.judging import remedy
 from murmura.protocols.state_calls import StateCall
-from murmura.swarm.calls import (
-    Answer,
-    Caller,
-    Guard,
-    Incoming,
-    Refusal,
-)
+from murmura.swarm.calls import Answer, Caller, Guard, Incoming, Refusal
 from murmura.swarm.data.sequences import Sampler
 from murmura.swarm.driver import Driver
 from murmura.swarm.hosting.compute import ComputeThread

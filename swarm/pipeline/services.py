@@ -23,11 +23,7 @@ from murmura.swarm.pipeline.announcing import Announcements
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.recovery.merging import HistoryEndsError
 from murmura.swarm.pipeline.recovery.restarting import RestartOptions
-from murmura.swarm.pipeline.reduction.all_reduce import (
-    REDUCE,
-    REDUCE_CHUNK,
-    WHOLE_PART_BYTES_MAX,
-)
+from murmura.swarm.pipeline.reduction.all_reduce import REDUCE, REDUCE_CHUNK, WHOLE_PART_BYTES_MAX
 from murmura.swarm.pipeline.stage.hooks import PeerHooks
 from murmura.swarm.pipeline.transfer.rpcs import LEDGER, PROGRESS, PUSH, RESTART, STAGE
 from murmura.swarm.resources import Resources

@@ -15,12 +15,7 @@ import trio
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.model import LayeredModelSpec
-from murmura.protocols.staged_inference.calls import (
-    Call,
-    FeedCall,
-    ReleaseCall,
-    Shapes,
-)
+from murmura.protocols.staged_inference.calls import Call, FeedCall, ReleaseCall, Shapes
 from murmura.protocols.staged_inference.sessions import RefusedError, Sessions
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
 from murmura.swarm.data.errors import DataError

@@ -20,13 +20,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.state_calls import STATE_SERVICE, StateCall, StateReply
-from murmura.swarm.calls import (
-    CALL_FAILURES,
-    Caller,
-    CallError,
-    CallTimeoutError,
-    WireTensor,
-)
+from murmura.swarm.calls import CALL_FAILURES, Caller, CallError, CallTimeoutError, WireTensor
 from murmura.swarm.calls.rpc import Response
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.state.fetch import ChunkRequest, FetchPlan

@@ -44,11 +44,7 @@ from murmura.swarm.state.start import (
     parameters_file,
     whole_here,
 )
-from murmura.swarm.state.start_calls import (
-    FILES_MAX,
-    StartFile,
-    StartReply,
-)
+from murmura.swarm.state.start_calls import FILES_MAX, StartFile, StartReply
 from murmura.swarm.state.tensor_file import TensorReader
 from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots
 

@@ -50,11 +50,7 @@ from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Refusal
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.driver import Driver
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.verification.comparing import (
-    COMMITMENT,
-    VERIFICATION,
-    Comparing,
-)
+from murmura.swarm.verification.comparing import COMMITMENT, VERIFICATION, Comparing
 from murmura.swarm.verification.kept import HASH_BYTES, Kept
 from murmura.swarm.verification.signed import SignedPlaces
 

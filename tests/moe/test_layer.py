@@ -15,15 +15,7 @@ from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.swarm.calls import Answer, Incoming
 from murmura.swarm.tensors.wire import from_wire, to_wire
 from testkit import virtual_time
-from testkit.moe.nodes import (
-    GRID,
-    WIDTH,
-    expert_of,
-    in_thread,
-    local_mixture,
-    nodes,
-    until_known,
-)
+from testkit.moe.nodes import GRID, WIDTH, expert_of, in_thread, local_mixture, nodes, until_known
 from testkit.patience import PATIENCE_S
 from tests.moe.layers import UIDS, layer_of, rows, spread
 

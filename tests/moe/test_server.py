@@ -7,13 +7,7 @@ import torch
 import trio
 from torch import Tensor
 
-from murmura.protocols.moe.messages import (
-    Backward,
-    Forward,
-    Output,
-    Probe,
-    Stepped,
-)
+from murmura.protocols.moe.messages import Backward, Forward, Output, Probe, Stepped
 from murmura.protocols.moe.uid import ExpertUID
 from testkit.moe.nodes import GRID, RUN, SGD, WIDTH, expert_of, nodes
 from testkit.moe.requests import FORWARD, UID, ask, refused, rows

@@ -16,12 +16,7 @@ from murmura.node.machine.control.local import stop_all
 from murmura.protocols.run import StartSpec
 from murmura.protocols.schema import decode
 from testkit.processes.forked import ForkedDaemon
-from testkit.processes.swarm import (
-    MICROBATCHES,
-    ProcessSwarm,
-    process_swarm,
-    write_run_file,
-)
+from testkit.processes.swarm import MICROBATCHES, ProcessSwarm, process_swarm, write_run_file
 
 pytestmark = [pytest.mark.process, pytest.mark.soak]
 

@@ -6,11 +6,7 @@ import pytest
 
 from murmura.protocols.codes import CodeError
 from murmura.protocols.invite import Invite, InviteError, invite_from_text
-from murmura.protocols.relay_access import (
-    Rooms,
-    room_of,
-    token_from_text,
-)
+from murmura.protocols.relay_access import Rooms, room_of, token_from_text
 from testkit.protocols.relays import ONE, OTHER, PEERS, TOKEN
 
 

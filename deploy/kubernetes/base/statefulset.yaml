@@ -34,7 +34,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: murmura
-          image: murmura:0.9.0
+          image: murmura:0.9.1
           args: ["run"]
           env:
             - name: MURMURA_LISTEN

@@ -8,13 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from murmura.node.commands.cli.chosen_node import ChosenNode
-from murmura.node.commands.cli.options import (
-    F,
-    FiniteRange,
-    node_options,
-    print_note,
-    run_option,
-)
+from murmura.node.commands.cli.options import F, FiniteRange, node_options, print_note, run_option
 from murmura.protocols.shown import shown
 
 if TYPE_CHECKING:

@@ -7,11 +7,7 @@ from typing import Final, Literal
 
 from murmura.node.commands.create.length import Length
 from murmura.node.machine.host.config import load
-from murmura.node.stored.forecast.hardware import (
-    FlopRate,
-    Hardware,
-    expected_members,
-)
+from murmura.node.stored.forecast.hardware import FlopRate, Hardware, expected_members
 from murmura.node.stored.forecast.memory import Memory, usable_memory
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec

@@ -11,10 +11,7 @@ from murmura.node.commands.create.findings import Findings
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.comparison import preferred
 from murmura.node.stored.forecast.equivalents import in_other_modes, loses_experts
-from murmura.node.stored.forecast.hardware import (
-    FlopRate,
-    Hardware,
-)
+from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.forecast.plan import Plan, plan_for
 from murmura.protocols.run import RunSpec
 

@@ -17,9 +17,7 @@ from murmura.node.commands.create.drafting import draft_run
 from murmura.node.commands.create.examples import survey_examples
 from murmura.node.commands.create.findings import Findings
 from murmura.node.commands.create.fitting import fitted_draft
-from murmura.node.commands.create.link import (
-    adapted_to_link,
-)
+from murmura.node.commands.create.link import adapted_to_link
 from murmura.node.commands.create.members import sized_for_members
 from murmura.node.commands.create.owners import security_table
 from murmura.node.commands.create.remote_experts import check_experts, with_hosts

@@ -18,11 +18,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Message
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.hosting.memory import is_out_of_memory
-from murmura.swarm.inference.model import (
-    Renderer,
-    RequestError,
-    Switches,
-)
+from murmura.swarm.inference.model import Renderer, RequestError, Switches
 from murmura.swarm.inference.replies import call_syntax, for_replies
 from murmura.swarm.inference.source import Source
 from murmura.swarm.model_files.folder import ABOUT, has_template, is_library

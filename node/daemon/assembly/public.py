@@ -16,10 +16,7 @@ from murmura.protocols.frames import Limits
 from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import ErrorReply, Hello
-from murmura.protocols.run.public import (
-    STATUS_SERVICE,
-    PublicStatus,
-)
+from murmura.protocols.run.public import STATUS_SERVICE, PublicStatus
 from murmura.swarm.calls import Answer, Incoming, Refusal
 from murmura.swarm.calls import Service as WireService
 from murmura.swarm.calls.endpoints import TINY

@@ -24,12 +24,7 @@ from murmura.node.stored.run_file.reading import options_of
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
-from murmura.protocols.run.files import (
-    LIST_BYTES_MAX,
-    NamedFile,
-    list_of,
-    list_untrusted,
-)
+from murmura.protocols.run.files import LIST_BYTES_MAX, NamedFile, list_of, list_untrusted
 from murmura.protocols.run.model import ModelDirectory
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.chunk_sources import MemberSource

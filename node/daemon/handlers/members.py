@@ -11,9 +11,7 @@ from murmura.node.machine.control.server import Params
 from murmura.node.machine.light.question import report
 from murmura.protocols.ids import PeerID
 from murmura.protocols.invite import check_address
-from murmura.protocols.run.public import (
-    PublicStatus,
-)
+from murmura.protocols.run.public import PublicStatus
 from murmura.swarm.public_rpcs import DETAILED, STATUS
 
 _ASKED_MAX: Final = 64

@@ -36,10 +36,7 @@ from murmura.protocols.invite import InviteError, check_address
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.ports import DirectoryRecord, PeerUnreachableError
 from murmura.protocols.run import UnknownRunError
-from murmura.protocols.run.public import (
-    RunReply,
-    RunRequest,
-)
+from murmura.protocols.run.public import RunReply, RunRequest
 from murmura.protocols.schema import SchemaError, Size, decode, encode
 from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Refusal
 from murmura.swarm.public_rpcs import RUN

@@ -22,9 +22,7 @@ from murmura.node.stored.history.contributions import (
 from murmura.protocols.contributions.ledger import LedgerState, Terms
 from murmura.protocols.contributions.report import REPORTED_MAX, Report, summarize
 from murmura.protocols.ids import PeerID
-from murmura.protocols.run.public import (
-    DetailedStatus,
-)
+from murmura.protocols.run.public import DetailedStatus
 from murmura.swarm.public_rpcs import DETAILED, STATUS
 
 log = logging.getLogger(__name__)

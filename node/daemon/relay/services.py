@@ -12,22 +12,9 @@ from murmura.node.machine.reachability.rpcs import INTRODUCE, REACH, ROOM
 from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Host
-from murmura.protocols.relay_access import (
-    RELAY_PUNCH_SERVICE,
-    RelayToken,
-    RoomReply,
-    Rooms,
-)
+from murmura.protocols.relay_access import RELAY_PUNCH_SERVICE, RelayToken, RoomReply, Rooms
 from murmura.protocols.replies import ErrorReply, Hello
-from murmura.swarm.calls import (
-    Caller,
-    Guard,
-    GuardLimits,
-    Incoming,
-    Rates,
-    Refusal,
-    Service,
-)
+from murmura.swarm.calls import Caller, Guard, GuardLimits, Incoming, Rates, Refusal, Service
 from murmura.swarm.calls.endpoints import SHORT
 
 _LIMITS: Final = GuardLimits(accepted_max=768)

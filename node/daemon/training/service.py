@@ -39,15 +39,11 @@ from murmura.node.stored.forecast.memory import (
     room_for_activations,
 )
 from murmura.node.stored.history.model_card import write_credits
-from murmura.node.stored.run_file.file_places import (
-    text_from_members,
-)
+from murmura.node.stored.run_file.file_places import text_from_members
 from murmura.node.stored.run_file.reading import check_node_options, options_of, refused_pattern
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.export_guard import LesserModelError
-from murmura.protocols.run import (
-    RunSpec,
-)
+from murmura.protocols.run import RunSpec
 from murmura.protocols.run.judging import loss_limits, result_problem
 from murmura.protocols.run.traits import Feature
 from murmura.protocols.validation import best_model_warnings

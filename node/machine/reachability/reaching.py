@@ -15,14 +15,7 @@ from murmura.node.machine.reachability.introducer import DirectPeers
 from murmura.node.machine.reachability.rpcs import REACH
 from murmura.protocols.addresses import host_of, is_open, is_public
 from murmura.protocols.ids import PeerID
-from murmura.protocols.reach import (
-    NO_WAY_IN,
-    PORTS_MAX,
-    ReachReply,
-    ReachRequest,
-    Way,
-    reach_from,
-)
+from murmura.protocols.reach import NO_WAY_IN, PORTS_MAX, ReachReply, ReachRequest, Way, reach_from
 from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Refusal
 
 ASK_FIRST_S: Final = 1.0

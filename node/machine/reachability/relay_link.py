@@ -14,10 +14,7 @@ from murmura.node.machine.reachability.punching import Punching
 from murmura.node.machine.reachability.rpcs import ROOM
 from murmura.protocols.addresses import is_open
 from murmura.protocols.ids import PeerID
-from murmura.protocols.relay_access import (
-    RELAY_PUNCH_SERVICE,
-    RelayPass,
-)
+from murmura.protocols.relay_access import RELAY_PUNCH_SERVICE, RelayPass
 from murmura.protocols.replies import ErrorReply, Hello
 from murmura.swarm.calls import CALL_FAILURES, Caller, CallError, Service
 from murmura.swarm.calls.endpoints import SHORT

@@ -20,13 +20,7 @@ import trio
 from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.config import NodeConfig
 from murmura.protocols.ids import RunID
-from murmura.swarm.state.checkpoint import (
-    Checkpoint,
-    CheckpointRefusedError,
-    delete,
-    expired,
-    scan,
-)
+from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, delete, expired, scan
 from murmura.swarm.state.files import PARTIAL_SUFFIX
 from murmura.swarm.state.part import Part, PartFacts
 

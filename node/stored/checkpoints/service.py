@@ -28,10 +28,7 @@ from murmura.protocols.ids import RunID
 from murmura.swarm.state.abandoned import Abandoned
 from murmura.swarm.state.best import BestStore
 from murmura.swarm.state.cadence import Cadence, OwnCadence, spacing_s
-from murmura.swarm.state.checkpoint import (
-    FOLDER,
-    Checkpoint,
-)
+from murmura.swarm.state.checkpoint import FOLDER, Checkpoint
 from murmura.swarm.state.part import Part, PartFacts
 
 if TYPE_CHECKING:

@@ -10,18 +10,10 @@ from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.equivalents import in_other_modes
-from murmura.node.stored.forecast.hardware import (
-    FlopRate,
-    Hardware,
-    SampleRate,
-)
+from murmura.node.stored.forecast.hardware import FlopRate, Hardware, SampleRate
 from murmura.node.stored.forecast.measuring import measure_speed
 from murmura.node.stored.forecast.memory import Memory
-from murmura.node.stored.forecast.plan import (
-    Plan,
-    plan_for,
-    scaling_of,
-)
+from murmura.node.stored.forecast.plan import Plan, plan_for, scaling_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.planning.estimates import Scaling
 

@@ -7,9 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from murmura.node.modes import info_of
-from murmura.node.stored.forecast.hardware import (
-    Hardware,
-)
+from murmura.node.stored.forecast.hardware import Hardware
 from murmura.node.stored.forecast.memory import (
     Memory,
     forecasts,
@@ -20,10 +18,7 @@ from murmura.node.stored.forecast.memory import (
 )
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import Forecast
-from murmura.swarm.planning.estimates import (
-    Estimate,
-    Scaling,
-)
+from murmura.swarm.planning.estimates import Estimate, Scaling
 
 DAY_S: Final = 86_400.0
 

@@ -7,17 +7,12 @@ from typing import Final
 
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.modes import info_of
-from murmura.node.stored.forecast.hardware import (
-    Hardware,
-    expected_members,
-)
+from murmura.node.stored.forecast.hardware import Hardware, expected_members
 from murmura.node.stored.forecast.plan import DAY_S, estimate
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.traits import Feature
 from murmura.protocols.shown import duration
-from murmura.swarm.planning.estimates import (
-    Estimate,
-)
+from murmura.swarm.planning.estimates import Estimate
 
 _SHORT_RUN_S: Final = 3600.0
 """A rate per day would misrepresent a run that ends sooner."""
@@ -33,7 +28,7 @@ def expected_traffic(run: RunSpec, config: NodeConfig) -> str:
         return "almost none per day of training; each member's finished work is exchanged once"
     hardware = Hardware.of_node(config)
     if info.estimator is None or run.model.transformer is None:
-        most = _size(2 * hardware.upload_bytes_s * DAY_S)
+        most = _rough_size(2 * hardware.upload_bytes_s * DAY_S)
         return f"no forecast for this model; up to {most} per day with {hardware.link}"
     nodes = expected_members(run)
     found = estimate(run, hardware, nodes)
@@ -41,9 +36,13 @@ def expected_traffic(run: RunSpec, config: NodeConfig) -> str:
         return _on_standby(run, hardware, nodes, found.seconds)
     day_bytes = 2 * found.sent_bytes_per_second * DAY_S
     run_bytes = _run_bytes(found)
-    daily = f"{_size(day_bytes)} per day of training and " if found.seconds >= _SHORT_RUN_S else ""
+    daily = (
+        f"{_rough_size(day_bytes)} per day of training and "
+        if found.seconds >= _SHORT_RUN_S
+        else ""
+    )
     text = (
-        f"roughly {daily}{_size(run_bytes)} for the run, sent and received,"
+        f"roughly {daily}{_rough_size(run_bytes)} for the run, sent and received,"
         f" assuming {nodes} machines like this one with {hardware.link}"
     )
     if config.traffic_gb_month is None:
@@ -56,7 +55,7 @@ def expected_traffic(run: RunSpec, config: NodeConfig) -> str:
 
 def _on_standby(run: RunSpec, hardware: Hardware, nodes: int, alone_s: float) -> str:
     """Members share the work only to finish sooner, so one machine's time bounds their traffic."""
-    most = _size(2 * hardware.upload_bytes_s * min(alone_s, DAY_S))
+    most = _rough_size(2 * hardware.upload_bytes_s * min(alone_s, DAY_S))
     bound = f"{most} per day" if alone_s > DAY_S else f"about {most} for the run"
     text = (
         f"little if, as forecast with {hardware.link}, one machine trains while the others are"
@@ -64,7 +63,7 @@ def _on_standby(run: RunSpec, hardware: Hardware, nodes: int, alone_s: float) ->
     )
     fast = estimate(run, replace(hardware, stated_upload_bytes_s=_FAST_BYTES_PER_S), nodes)
     if fast.sent_bytes_per_second and not hardware.stated_upload_bytes_s:
-        text += f"; roughly {_size(_run_bytes(fast))} for the run at 1 Gbit/s"
+        text += f"; roughly {_rough_size(_run_bytes(fast))} for the run at 1 Gbit/s"
     return text
 
 
@@ -73,7 +72,8 @@ def _run_bytes(found: Estimate) -> float:
     return 2 * found.sent_bytes_per_second * found.seconds
 
 
-def _size(byte_count: float) -> str:
+def _rough_size(byte_count: float) -> str:
+    """Like `size_text`, without the digits that a forecast cannot support."""
     if byte_count < 1e9:
         return f"{max(1.0, byte_count / 1e6):,.0f} MB"
     return f"{byte_count / 1e9:,.{int(byte_count < 1e10)}f} GB"

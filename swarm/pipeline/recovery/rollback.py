@@ -11,12 +11,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import LedgerSettings
 from murmura.protocols.pipeline.lost_majority import LOST_SILENCES, LostMajority, LostStages
 from murmura.protocols.pipeline.member import Ledger
-from murmura.protocols.pipeline.restart_messages import (
-    Back,
-    GoBack,
-    RestartCast,
-    Running,
-)
+from murmura.protocols.pipeline.restart_messages import Back, GoBack, RestartCast, Running
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.calls import Caller
 from murmura.swarm.pipeline.transfer.rpcs import RESTART

@@ -5,12 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.calls import (
-    ClaimCall,
-    ClaimReply,
-    SettleCall,
-    SettleReply,
-)
+from murmura.protocols.pipeline.calls import ClaimCall, ClaimReply, SettleCall, SettleReply
 from murmura.protocols.pipeline.grants import Grant, Verifier
 from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.tally import Attempt, Tally

@@ -21,13 +21,7 @@ import trio
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.calls import (
-    DirectCall,
-    FetchCall,
-    Made,
-    PushCall,
-    WorkCall,
-)
+from murmura.protocols.pipeline.calls import DirectCall, FetchCall, Made, PushCall, WorkCall
 from murmura.protocols.pipeline.progress import RATE_MIN
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.tally import Attempt

@@ -12,10 +12,7 @@ from murmura.moe.layer_calls import LayerCalls
 from murmura.moe.layer_client import LayerClient
 from murmura.moe.layer_host import LayerHost
 from murmura.moe.layer_trainer import LayerTrainer
-from murmura.protocols.moe.layer_calls import (
-    LAYER_LIMITS,
-    LAYER_SERVICE,
-)
+from murmura.protocols.moe.layer_calls import LAYER_LIMITS, LAYER_SERVICE
 from murmura.protocols.moe.settings import grids_of
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.learner.task import open_task

@@ -13,11 +13,7 @@ from hypothesis import strategies as st
 
 from murmura.moe.huggingface.rows import _CODECS, RowCodec, Rows
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.moe.layer_calls import (
-    BackwardPass,
-    LayerCall,
-    Microbatch,
-)
+from murmura.protocols.moe.layer_calls import BackwardPass, LayerCall, Microbatch
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.swarm.averaging.codecs import CODECS
 from murmura.swarm.calls import Answer, Refusal

@@ -11,12 +11,7 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from murmura.node.commands.cli.commands.new import run_file_for
-from murmura.node.commands.create.byte_model import (
-    BATCH,
-    SIZES,
-    _tokens_for,
-    size_for,
-)
+from murmura.node.commands.create.byte_model import BATCH, SIZES, _tokens_for, size_for
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.drafting import draft_run
 from murmura.node.commands.create.kept import kept_run_file

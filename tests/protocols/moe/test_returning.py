@@ -31,18 +31,7 @@ from murmura.protocols.moe.placement import Placement
 from murmura.protocols.moe.returning import LEAD_MIN, RETURN_S
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.moe.view import HostRecord
-from tests.protocols.moe.samples import (
-    FIRST,
-    ME,
-    NEXT,
-    OTHER,
-    RNG,
-    SECOND,
-    STALE,
-    UID,
-    UIDS,
-    offer,
-)
+from tests.protocols.moe.samples import FIRST, ME, NEXT, OTHER, RNG, SECOND, STALE, UID, UIDS, offer
 
 MOVED = next_generation(STALE, random.Random(7))
 """In which NEXT has taken that copy over."""

@@ -18,12 +18,7 @@ from murmura.swarm.collective.defences.base import Defence
 from murmura.swarm.collective.peer import COLLECTIVE_SERVICE
 from murmura.swarm.collective.replica.history import History
 from testkit.fakes.signer import SeededSigner
-from testkit.swarm.collective.collective_peers import (
-    RUN,
-    TASK,
-    Scene,
-    play,
-)
+from testkit.swarm.collective.collective_peers import RUN, TASK, Scene, play
 
 pytestmark = pytest.mark.trio
 

@@ -16,11 +16,7 @@ import trio
 from torch import Tensor
 
 from murmura.node.machine.host.identity import verify_signature
-from murmura.protocols.run import (
-    RunSpec,
-    StartSpec,
-    start_digest,
-)
+from murmura.protocols.run import RunSpec, StartSpec, start_digest
 from murmura.swarm.calls import Guard, Rates
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.gossip.info import MODEL

@@ -18,13 +18,7 @@ from murmura.protocols.averaging.messages import Member
 from murmura.protocols.ids import PeerID
 from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.averaging.commitments import NotCommittedError, OwnUpdate
-from murmura.swarm.averaging.exchange import (
-    Bytes,
-    Exchange,
-    ExchangeFailedError,
-    _hash,
-    digest_of,
-)
+from murmura.swarm.averaging.exchange import Bytes, Exchange, ExchangeFailedError, _hash, digest_of
 from murmura.swarm.averaging.fetching import fetch_mean
 from murmura.swarm.calls import Caller
 from murmura.swarm.hosting.compute import ComputeThread

@@ -11,11 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from murmura.node.commands.cli.model_options import (
-    load_source,
-    model_options,
-    seed_option,
-)
+from murmura.node.commands.cli.model_options import load_source, model_options, seed_option
 from murmura.node.commands.cli.options import FiniteRange
 from murmura.node.errors import NodeError
 from murmura.protocols.shown import shown, shown_lines

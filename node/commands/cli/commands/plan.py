@@ -26,11 +26,7 @@ from murmura.node.errors import ConfigError
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.comparison import Planned, best_plan, plans
 from murmura.node.stored.forecast.equivalents import caveats
-from murmura.node.stored.forecast.hardware import (
-    FlopRate,
-    SampleRate,
-    expected_members,
-)
+from murmura.node.stored.forecast.hardware import FlopRate, SampleRate, expected_members
 from murmura.node.stored.forecast.memory import Memory
 from murmura.protocols.run.traits import Feature, traits_of
 from murmura.protocols.shown import counted, duration, shown

@@ -18,12 +18,7 @@ from murmura.node.commands.demo.scenarios.collective.cluster import (
 from murmura.node.commands.demo.scenarios.collective.figures import Figures, broken_bounds
 from murmura.node.commands.demo.scenarios.collective.plan import PEERS, STEPS, make_plan
 from murmura.node.commands.demo.screen import Screen
-from murmura.node.commands.demo.story import (
-    join_late,
-    kill_last,
-    start_nodes,
-    until_all_train,
-)
+from murmura.node.commands.demo.story import join_late, kill_last, start_nodes, until_all_train
 from murmura.node.commands.demo.watching import Watch
 from murmura.node.errors import NodeError
 

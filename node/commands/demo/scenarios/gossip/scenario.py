@@ -15,12 +15,7 @@ from murmura.node.commands.demo.scenarios.gossip.cluster import GossipCluster, v
 from murmura.node.commands.demo.scenarios.gossip.figures import Figures, broken_bounds
 from murmura.node.commands.demo.scenarios.gossip.plan import PEERS, STEPS, TARGET, make_plan
 from murmura.node.commands.demo.screen import Screen
-from murmura.node.commands.demo.story import (
-    join_late,
-    kill_last,
-    start_nodes,
-    until_all_train,
-)
+from murmura.node.commands.demo.story import join_late, kill_last, start_nodes, until_all_train
 from murmura.node.commands.demo.watching import Watch
 from murmura.node.errors import NodeError
 

@@ -10,9 +10,7 @@ from typing import Final
 
 from murmura.node.commands.demo.result import Options
 from murmura.node.commands.demo.runner import Fault, Outcome, Swarm, run_scenario
-from murmura.node.commands.demo.scenarios.pipeline.accounts import (
-    counted_by,
-)
+from murmura.node.commands.demo.scenarios.pipeline.accounts import counted_by
 from murmura.node.commands.demo.scenarios.pipeline.base import (
     Baseline,
     PipelineScenario,
@@ -25,11 +23,7 @@ from murmura.node.commands.demo.scenarios.pipeline.faults import (
     kill_trainer,
 )
 from murmura.node.commands.demo.scenarios.pipeline.figures import Figures, broken_bounds
-from murmura.node.commands.demo.scenarios.pipeline.plan import (
-    MICROBATCHES,
-    REPLICAS,
-    STAGES,
-)
+from murmura.node.commands.demo.scenarios.pipeline.plan import MICROBATCHES, REPLICAS, STAGES
 from murmura.node.commands.demo.scenarios.pipeline.report import summary
 from murmura.node.commands.demo.screen import Screen
 from murmura.node.commands.demo.story import start_nodes
