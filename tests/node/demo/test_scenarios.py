@@ -1,0 +1,41 @@
+"""Scenarios with two swarms attribute each result to the right one."""
+
+from unittest import mock
+
+import pytest
+
+from murmura.node.demo import runner
+from murmura.node.demo.result import Options
+from murmura.node.demo.scenarios.collective import attacked
+from murmura.node.demo.scenarios.moe import scenario as moe
+
+
+@pytest.mark.parametrize(
+    ("module", "disturbed", "expected"),
+    [
+        (moe, "kill", {"loss_undisturbed": 1.0, "one_process_by_rate": [[2.0, 3.0]]}),
+        (attacked, "attacked", {"loss_clean": 1.0, "attackers_banned": 1, "honest_banned": 0}),
+    ],
+)
+def test_the_result_is_that_of_the_disturbed_swarm(
+    module, disturbed, expected, tmp_path, monkeypatch
+):
+    def train(swarm, folder, screen):
+        names = ["n1", "n2", "n3", "n4", "n5", "n6", "a1"]
+        nodes = [swarm.view.snapshot(name=n, peer_id=n, role="", fate="up") for n in names]
+        swarm.on_done(mock.Mock(ask=lambda name, method: {"bans": [{"peer_id": "a1"}]}))
+        model = folder / swarm.name
+        model.write_text("2" if swarm.name == disturbed else "1")
+        cluster = swarm.view.cluster(nodes)
+        return runner.Outcome(cluster=cluster, models=[model], training_s=1, failures=[swarm.name])
+
+    def compared(name, arguments, folder, screen):
+        losses = [float(model.read_text()) for model in arguments[-2:]]
+        return {"losses": losses, "loss": 3.0, "by_rate": [[2.0, 3.0]]}
+
+    monkeypatch.setattr(runner, "train", train)
+    monkeypatch.setattr(module, "compared", compared)
+    result = module.run(Options(attackers=3), tmp_path, mock.Mock(), model=tmp_path / "model")
+    assert {key: result.figures[key] for key in expected} == expected
+    assert result.figures["loss"] == float((tmp_path / "model").read_text()) == 2.0
+    assert disturbed in result.wrong
