@@ -22,6 +22,7 @@ from murmura.swarm.hub.errors import HubError
 from murmura.swarm.hub.repository import HubRepository
 from murmura.swarm.model_files.extra import needs_extra
 from murmura.swarm.state.files import replacing, write_all
+from murmura.swarm.system.calls import flush
 
 
 @needs_extra()
@@ -101,5 +102,5 @@ def _stream(repository: HubRepository, file: NamedFile, path: Path) -> None:
         if target.tell() != file.byte_count or file.sha256 not in ("", sha256):
             target.truncate(0)
             raise HubError(f"{shown(file.name)} does not have its published size and hash")
-        os.fsync(target.fileno())
+        flush(target.fileno())
         incomplete.replace(path)

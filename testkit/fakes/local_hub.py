@@ -43,7 +43,7 @@ class LocalHub:
     bytes_left: int = 1 << 62
     """After sending this much of its files, it breaks every download."""
     refusals: list[dict[str, str]] = field(default_factory=list)
-    """The headers with which it answers the next requests by 429, one request each."""
+    """The headers with which it answers the next requests for its repository by 429, one each."""
 
     def environ(self, home: Path) -> dict[str, str]:
         """Return the variables with which a process uses this Hub, with no token and an empty cache."""
@@ -84,7 +84,7 @@ def serving(folder: Path, hashes: Mapping[str, str], kind: str = "dataset") -> I
             with suppress(ConnectionError):
                 if hub.is_down:
                     self._start(503, 0)
-                elif hub.refusals:
+                elif hub.refusals and (MODEL in path or NAME in path):
                     self._start(429, 0, hub.refusals.pop(0))
                 elif path in answers:
                     self._send_json(answers[path])

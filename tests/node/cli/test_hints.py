@@ -27,7 +27,7 @@ SHOWN_BY = {
     "node/daemon/completion/": ["run"],
     "node/daemon/files/": ["run"],
     "node/daemon/joining/": ["run"],
-    "node/machine/": ["run"],
+    "node/machine/public_address.py": ["run"],
     "node/daemon/relay/": ["relay"],
     "node/stored/run/relay_pass.py": ["run"],
     "node/commands/cli/commands/service.py": ["service install"],

@@ -4,10 +4,10 @@ from unittest import mock
 
 import pytest
 
-from murmura.node.demo import runner
-from murmura.node.demo.result import Options
-from murmura.node.demo.scenarios.collective import attacked
-from murmura.node.demo.scenarios.moe import scenario as moe
+from murmura.node.commands.demo import runner
+from murmura.node.commands.demo.result import Options
+from murmura.node.commands.demo.scenarios.collective import attacked
+from murmura.node.commands.demo.scenarios.moe import scenario as moe
 
 
 @pytest.mark.parametrize(

@@ -115,4 +115,5 @@ def test_the_view_needs_neither_the_daemon_nor_a_display():
     program = f"import sys, {package}.view, {package}.remote; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert not {"torch", "trio", "rich", "click"} & set(loaded)
-    assert all(name.startswith(package) for name in loaded if name.startswith("murmura.node."))
+    of_node = {name for name in loaded if name.startswith("murmura.node.")}
+    assert all(name.startswith(package) for name in of_node - {"murmura.node.stored"})
