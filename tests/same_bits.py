@@ -46,9 +46,9 @@ ALONE = {
     "gossip": {},
     "routed": {},
     "pipeline": {"stages": 1, "microbatches": 1, "evaluation_samples": 8, "batch": 8},
-    "moe": {"noise": 0.0},
+    "moe": {},
 }
-"""Changes to each run: several microbatches are summed in any order, and gate noise has no seed."""
+"""Changes to each run: several microbatches are summed in any order."""
 PYTHON = (sys.executable, "-S", "-P")
 """-S skips murmura.pth, which would resolve the package names to the installed checkout."""
 

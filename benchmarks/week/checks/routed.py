@@ -19,6 +19,7 @@ class RoutedExperts:
         self.banned: set[PeerID] = set()
         """Those whom the owner has ever banned, which deletes their experts."""
         self._group = group
+        self._restored: set[Node] = set()
         self._held: dict[Node, set[PeerID]] = {}
         self._editions: dict[str, int] = {}
         """The edition of the data for which each expert's hash was first published."""
@@ -26,6 +27,7 @@ class RoutedExperts:
     def forget(self, node: Node) -> None:
         """Its disk is replaced, which may have had the only copy of a decision."""
         self._held.pop(node, None)
+        self._restored.add(node)
         cards = {
             member: {c for f in member.state_dir.glob("runs/*") for c in ExpertStore(f).cards()}
             for member in self._group.members
@@ -54,6 +56,8 @@ class RoutedExperts:
         for node, ours in experts.items():
             if ExpertStore(folder_of(node, online[node])).byte_count() is None:
                 continue  # it has never loaded the model, and cannot check an expert
+            if node in self._restored and group.reachable_from(node) == [node]:
+                continue  # only the others know what it has decided since its backup
             for other in filter(online.__contains__, group.reachable_from(node)):
                 if experts[other] != ours and not other.is_paused:
                     yield f"{node} and {other} have different experts"
