@@ -22,7 +22,7 @@ from typing import Annotated, Final
 from murmura.protocols.ids import PeerID
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.names import MachineName
-from murmura.protocols.schema import Size
+from murmura.protocols.schema import Range, Size
 
 SERVICE: Final = "presence"
 PROBLEM_MAX: Final = 300
@@ -41,6 +41,8 @@ class SelfReport:
     state: Annotated[str, Size(0, 32)] = ""
     """A LifecycleState. `left` means for good, by `murmura leave`."""
     problem: Annotated[str, Size(0, PROBLEM_MAX)] = ""
+    resumes_unix_s: Annotated[int, Range(0, 1 << 40)] | None = None
+    """When its pause ends, to the nearest minute, if that is known."""
 
 
 @dataclass(frozen=True, slots=True)

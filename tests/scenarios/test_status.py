@@ -88,14 +88,34 @@ def test_the_last_member_is_isolated_unless_the_other_has_left_for_good(how):
     play(scenario)
 
 
+def test_a_pipeline_waits_for_a_paused_host_and_a_short_pause_does_not_hang():
+    async def scenario(world):
+        keys = {"training.steps": 500, "pipeline.copies": '"never"'}
+        run = Run(world, KINDS["pipeline, replicas"].with_keys(keys))
+        a, b = await run.start(a="--stage 0", b="--stage 1")
+        await world.until(lambda: b.step >= 2)
+        assert "the pause ended while" in (await b.murmura("pause --for 5s")).stderr
+        await trio.sleep(90)
+        await b.output("pause --for 1h")
+        await trio.sleep(15)
+        shown = await status(a)
+        assert "waiting for b, which holds stage 1 and is paused for about" in shown, shown
+        assert "start that node again" not in shown
+
+    play(scenario)
+
+
 def test_a_pause_says_when_it_ends():
     async def scenario(world):
         a, b = await training(world, "gossip", a="", b="")
         assert re.search(r"until [\d-]+ \d\d:\d\d \S+$", await b.output("pause --for 2h"))
-        await world.until(lambda: view(a).members.summary == "a, b (paused)", 30)
+        await world.until(
+            lambda: re.search(r"b \(paused for about (2 h|1 h 59)", view(a).members.summary), 30
+        )
         assert "resumes in 1 h 59 min" in await status(b)
         await b.output("pause")
         assert "ends the pause" in await status(b)
+        await world.until(lambda: view(a).members.summary == "a, b (paused)", 30)
         await b.output("resume")
         await b.stop()
         hour = time.localtime(unix_s()).tm_hour

@@ -101,9 +101,7 @@ def _length_keys(choices: Choices, found: Findings, design: Design) -> Table:
     if choices.own_data:  # it differs in size, so each member counts steps
         return {"batch": work.batch, "steps": work.steps}
     unit, count = choices.length.stated(work.tokens, per_pass=found.data.tokens)
-    where = "this machine"
-    if choices.tflops:
-        where = "these machines" if choices.stages else "one such machine"
+    where = "one such machine" if choices.tflops else "this machine"
     seconds = _seconds(choices, found, design)
     takes = f"about {duration(seconds)} on {where}; see `murmura plan` for more nodes"
     return {

@@ -10,6 +10,7 @@ import trio
 
 from murmura.node.daemon.monitoring.status import unhealthy_reasons
 from murmura.node.daemon.participation.participation import Participation
+from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.reachability.connections import LAST_PING_S
 from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
@@ -23,6 +24,7 @@ from murmura.swarm.calls.rpc import Rpc
 PRESENCE: Final = Rpc(SERVICE, plain(Update), EMPTY, timeout_s=20.0)
 WITHHELD: Final = "a problem, which `murmura status` explains on its machine"
 _TICK_S: Final = 2.0
+_PAUSE_MAX_S: Final = 1e9
 _FAREWELL_S: Final = 3.0
 _FAREWELL_POLL_S: Final = 0.05
 _PATH: Final = re.compile(r"""(?<![\w/])~?/[^\s,;:'"`)]+""")
@@ -75,7 +77,12 @@ class Presence:
     def status(self) -> dict[str, Any]:
         return {
             "reports": [
-                {"peer_id": str(peer), "state": report.state, "problem": report.problem or None}
+                {
+                    "peer_id": str(peer),
+                    "state": report.state,
+                    "problem": report.problem or None,
+                    "pause_seconds_left": _seconds_until(report.resumes_unix_s),
+                }
                 for peer, report in self.table.reports.items()
             ],
             "absent": [{"peer_id": str(peer)} for peer in self.table.absent],
@@ -93,10 +100,12 @@ class Presence:
         run = participation.membership.spec
         is_private = participation.membership.run_key is not None
         may_quote = is_private and run is not None and not run.has_own_data
+        left_s = self._machine.pausing.status()["seconds_left"]
         return SelfReport(
             name=self._machine.config.name,
             state=state.value,
             problem=problem and (for_members(problem) if may_quote else WITHHELD),
+            resumes_unix_s=None if left_s is None else _minute_after(left_s),
         )
 
     def _send_updates(self, nursery: trio.Nursery) -> None:
@@ -121,6 +130,15 @@ class Presence:
         self._machine.lifecycle.others_left = self.table.others_left
         if update.report:
             self._participation.names.learn({incoming.peer: update.report.name})
+
+
+def _minute_after(seconds: float) -> int:
+    """Round the time, so that the report stays the same during a pause."""
+    return 60 * round((unix_s() + min(seconds, _PAUSE_MAX_S)) / 60)
+
+
+def _seconds_until(end_unix_s: int | None) -> int | None:
+    return None if end_unix_s is None else max(0, round(end_unix_s - unix_s()))
 
 
 def for_members(problem: str) -> str:

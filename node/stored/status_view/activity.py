@@ -8,7 +8,7 @@ from typing import Final, Literal, TypeAlias
 
 from murmura.node.stored.status_view.members import Members
 from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
-from murmura.node.stored.status_view.stages import Stage
+from murmura.node.stored.status_view.stages import Stage, paused_holder
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.shown import duration, listed
 
@@ -99,7 +99,8 @@ def _awaited(report: Status, members: Members, missing: Sequence[str]) -> str:
         peers = service_of(report, "completion").get("awaited", ())
         names = sorted(members.name_of(peer) for peer in peers if peer not in members.absent)
         return f"{listed(names)} to get the final model" if names else ""
-    return section.get("waiting_for") or (f"a host for {listed(missing)}" if missing else "")
+    reason = paused_holder(section, members) or section.get("waiting_for")
+    return reason or (f"a host for {listed(missing)}" if missing else "")
 
 
 def _reason(report: Status) -> str:

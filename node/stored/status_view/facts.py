@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from murmura.node.stored.status_view.members import Members
 from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
-from murmura.node.stored.status_view.stages import Stage
+from murmura.node.stored.status_view.stages import Stage, paused_holder
 from murmura.protocols.answers import Answers, general_text, score_text
 from murmura.protocols.shown import counted, size_text
 
@@ -49,7 +49,9 @@ def pipeline_facts(section: Section, members: Members, stages: Sequence[Stage]) 
     """Name the bottleneck. Timings no longer apply once a stage is missing."""
     if not (stages and (limit := section.get("bottleneck"))):
         return
-    if limit["kind"] == "missing_host" or not any(stage.is_missing for stage in stages):
+    if holder := paused_holder(section, members):
+        yield Fact("bottleneck", holder)
+    elif limit["kind"] == "missing_host" or not any(stage.is_missing for stage in stages):
         yield Fact("bottleneck", members.named(limit["text"]))
         if section["recut"]:
             yield Fact("advice", section["recut"]["text"])

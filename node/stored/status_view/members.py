@@ -9,7 +9,7 @@ from typing import Final
 
 from murmura.node.stored.status_view.sections import Status, section_of, service_of
 from murmura.protocols.lifecycle import LifecycleState
-from murmura.protocols.shown import counted
+from murmura.protocols.shown import counted, duration
 
 _NAMED_MAX: Final = 8
 _SKEW_MIN_S: Final = 0.5
@@ -25,6 +25,8 @@ class Member:
     """The mode lists this member, as it does not list a helper."""
     problem: str
     """In the member's own words."""
+    pause: str
+    """`paused`, with the time left if it is known; empty unless it is paused."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,18 +67,28 @@ def members_of(report: Status) -> Members:
 
     def member(peer: str) -> Member:
         reported = reports.get(peer, {})
-        remarks = ["paused"] if reported.get("state") == LifecycleState.PAUSED else []
+        pause = _pause(reported)
+        remarks = [pause] if pause else []
         remarks += ["relayed"] if peer in report["network"].get("relayed_peers", ()) else []
         return Member(
             peer_id=peer,
             label=name_of(peer, names) + (f" ({', '.join(remarks)})" if remarks else ""),
-            takes_part=peer in listed and "paused" not in remarks,
+            takes_part=peer in listed and not pause,
+            pause=pause,
             problem=reported.get("problem") or "",
         )
 
     others = tuple(map(member, by_name({*listed, *reports} - {own_id, *absent}, names)))
     summary = ", ".join([names[own_id], *_company(report, others), *_skew(report)])
     return Members(own_id=own_id, others=others, absent=absent, names=names, summary=summary)
+
+
+def _pause(reported: Status) -> str:
+    if reported.get("state") != LifecycleState.PAUSED:
+        return ""
+    if (left_s := reported.get("pause_seconds_left")) is None:
+        return "paused"
+    return f"paused for about {duration(60 * max(1, round(left_s / 60)))} more"
 
 
 def _names(report: Status) -> dict[str, str]:

@@ -45,6 +45,17 @@ def stages_of(section: Section, members: Members) -> Iterator[Stage]:
         )
 
 
+def paused_holder(section: Section, members: Members) -> str:
+    """Describe the holder of a missing stage, if it is paused. The mode takes it for lost."""
+    limit = section.get("bottleneck") or {}
+    if limit.get("kind") == "missing_host":
+        for member in members.others:
+            if member.pause and member.peer_id == limit.get("peer_id"):
+                name = members.name_of(member.peer_id)
+                return f"{name}, which holds stage {limit['stage']} and is {member.pause}"
+    return ""
+
+
 def _facts(row: Section, hosts: int) -> Iterator[StageFact]:
     first = row["first_layer"]
     last = first + row["layers"] - 1

@@ -13,10 +13,12 @@ from murmura.node.commands.cli.options import Speeds
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.drafting import draft_run
 from murmura.node.commands.create.fitting import Fitter, Setup
-from murmura.node.commands.create.link import with_activations
+from murmura.node.commands.create.link import adapted_to_link, with_activations
 from murmura.node.stored.forecast.memory import Memory
+from murmura.node.stored.forecast.plan import plan_for
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LoraSpec
+from murmura.protocols.shown import duration
 from murmura.swarm.models.cut import cost_of, cut_for, layers_for_speed
 from testkit.node.create.findings import findings
 
@@ -91,3 +93,10 @@ def test_any_text_gives_speeds_or_a_usage_error(text):
     except click.BadParameter:
         return
     assert all(0 < speed < math.inf for speed in speeds)
+
+
+def test_the_run_file_states_the_time_that_plan_forecasts():
+    given = choices(upload=5e6 / 8, tflops=(10, 20, 30), tokens=10**7)
+    draft = adapted_to_link(draft_run(given, FOUND), given, FOUND, print)
+    plan = plan_for(draft.run(), given.hardware(FOUND.cores), 3)
+    assert f"# about {duration(plan.seconds)} on 3 machines" in draft.text()

@@ -15,6 +15,7 @@ from murmura.node.errors import ControlError, LostError, NodeError, NotRunningEr
 from murmura.node.machine.control.client import ControlClient
 from murmura.node.machine.host.hints import complete_hints
 from murmura.node.modes import MODES, info_of
+from murmura.node.stored.status_view.members import members_of
 from murmura.protocols.shown import shown
 
 DEADLINE_S_MAX = 3600.0
@@ -118,4 +119,5 @@ def waits_for(report: dict[str, Any]) -> str:
 
 def mode_waits_for(report: dict[str, Any]) -> str:
     mode = report["run"]["mode"] or ""
-    return info_of(mode).waits_for(report["services"].get(mode, {})) if mode in MODES else ""
+    reason = info_of(mode).waits_for(report["services"].get(mode, {})) if mode in MODES else ""
+    return reason and members_of(report).named(reason)

@@ -93,9 +93,18 @@ def _wait_until_paused(node: ChosenNode) -> None:
             return
         if delay := status["life"].get("delay"):
             raise NodeError(shown(delay), "free some disk space, and the pause completes by itself")
+        if status["life"]["state"] in ("draining", "serving") and not _is_pause_due(status):
+            raise NodeError(
+                "the pause ended while the node was still handing over its work",
+                "it continues by itself; pause it for longer",
+            )
         waiting = waits_for(status)
         if (phrase := _NUMBER.sub("", waiting)) not in said:  # ignore countdown changes
             said.add(phrase)
             click.echo(shown(waiting), err=True)
         time.sleep(_POLL_S)
     raise NodeError(f"the node has not paused after {WAIT_S:g} s", "check its log")
+
+
+def _is_pause_due(status: dict[str, Any]) -> bool:
+    return bool(status["services"].get("pausing", {}).get("paused", True))
