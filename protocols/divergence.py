@@ -118,6 +118,11 @@ class Divergence:
         return self.diverged and self._is_hopeless and self._halts
 
     @property
+    def is_alarming(self) -> bool:
+        """Whether the last step was abnormal."""
+        return bool(self._steps) and self._steps[-1].level is not Level.NORMAL
+
+    @property
     def problem(self) -> str:
         """The message for the operator, or an empty string."""
         if not self.diverged:

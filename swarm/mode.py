@@ -182,6 +182,8 @@ class RunContext:
     """Whether a part of this size fits in this node's memory."""
     fetch_weights: Callable[[Cut], Awaitable[None]] | None = None
     """Waits until a stage's pretrained weights are on disk; None if all are."""
+    prefetch_weights: Callable[[Cut], Awaitable[None]] | None = None
+    """Like `fetch_weights`, for a stage that this node can do without. Raises DataError."""
     can_fetch_weights: Callable[[Cut], Awaitable[bool]] | None = None
     """Whether `fetch_weights` would find a source for them now."""
     has_weights: Callable[[Cut], Awaitable[bool]] | None = None

@@ -99,14 +99,14 @@ async def open_resources(
         )
         await nursery.start(caller.run)
         resources = Resources(caller, compute, codec)
-        nursery.start_soon(_interrupt_when_cancelled, resources)
+        nursery.start_soon(interrupt_when_cancelled, resources)
         try:
             yield resources
         finally:
             nursery.cancel_scope.cancel()
 
 
-async def _interrupt_when_cancelled(resources: Resources) -> None:
+async def interrupt_when_cancelled(resources: Resources | ComputeThread) -> None:
     """A cancelled caller waits for its running task, so that task has to end."""
     try:
         await trio.sleep_forever()

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from typing import Final, get_args
 
-from benchmarks.byzantine import defaults
+from benchmarks.byzantine import defaults, split
 from benchmarks.byzantine.cases import ROUNDS, Defence, Job, Outcome, run
 from benchmarks.byzantine.overhead import overhead
 from benchmarks.byzantine.report import figures
@@ -38,7 +38,10 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=ROUNDS)
     parser.add_argument("--attack", choices=ATTACKS, help="run only this attack")
     defaults.add_arguments(parser)
+    split.add_arguments(parser)
     options = parser.parse_args()
+    if options.split:
+        return split.main(options)
     if options.defaults:
         return defaults.main(parser, options)
     started_s = time.monotonic()

@@ -147,10 +147,14 @@ class Promise:
 class Reduce:
     """Leader -> members: stop counting, and all-reduce the gradients of these tallies within your stage."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("audited",)
+
     index: Natural
     ballot: Ballot
     step: Natural
     tallies: Annotated[tuple[MemberTally, ...], Size(0, MEMBERS_MAX)]
+    audited: bool = False
+    """Copy your state before you apply this step, and keep your transcript of it."""
 
     @cached_property
     def counted(self) -> dict[PeerID, int]:
@@ -281,7 +285,7 @@ Message: TypeAlias = (
 
 
 def _body_of(message: Message) -> Any:
-    has_added = isinstance(message, JoinWanted | TallyReport | Promise)
+    has_added = isinstance(message, JoinWanted | TallyReport | Promise | Reduce)
     return encode_for_peers(message) if has_added else encode(message)
 
 

@@ -44,6 +44,11 @@ class Disk:
     has_finished: bool = False
     """This node has recorded the end of the run, so only an operator may take it back."""
 
+    def until(self, step: int) -> Disk:
+        """Withdraw the later checkpoints, which contain a faulty host's work."""
+        claims = tuple(offer for offer in self.claims if offer.step <= step)
+        return replace(self, claims=claims, has_finished=False)
+
     def with_copies(
         self, step: int | None, stage: int, first_step: int, *, goes_back: bool
     ) -> Disk:

@@ -40,6 +40,7 @@ class PipelineSpec:
         "copies",
         "speeds",
         "upload_mbit_s",
+        "audits",
     )
 
     stages: Annotated[int, Range(1, 1024)] = 3
@@ -66,6 +67,8 @@ class PipelineSpec:
     they do if the run trains LoRA adapters. Copies take at most a tenth of a node's upload bandwidth."""
     upload_mbit_s: Annotated[float, Range(0.0, 1e9)] = 0.0
     """The slowest member's upload speed, which sets the pace of copies. With 0, each node estimates its own, which errs low on a busy link."""
+    audits: bool = False
+    """Members recompute some microbatches of one another's stages, and undo the work of a faulty host. It needs copies."""
 
     def link_bytes_per_s(self, limit: float | None) -> float | None:
         """Return a node's upload speed, if the run or the node's own limit states it."""
@@ -154,6 +157,7 @@ class Pipeline:
     speeds: tuple[float, ...] = ()
     copies: bool = False
     rehearsal: RehearsalSpec | None = None
+    audits: bool = False
 
     @property
     def length_max(self) -> int:
@@ -189,6 +193,7 @@ def pipeline_of(run: RunSpec) -> Pipeline:
         optimizer=optimizer,
         layers=table.layers,
         copies=copies and table.stages > 1,
+        audits=table.audits and copies and table.stages > 1,
         speeds=table.speeds,
         rehearsal=training.rehearsal,
     )

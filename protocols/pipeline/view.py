@@ -350,6 +350,15 @@ def leads_to(newest: Record, term: int, step: int) -> bool:
     return is_past and is_of_history(newest, term, step)
 
 
+def parted_at(newest: Record, term: int, step: int) -> int | None:
+    """Return the last step that a step of a term shares with `newest`, or None if it leads there."""
+    if not is_of_history(newest, term, step):
+        return min((step, *(fork.step for fork in newest.forks)))
+    if is_overtaken(newest, term, step):
+        return min(later.step for later in newest.began if later.epoch > term)
+    return None
+
+
 def _forks_problem(record: Record) -> str | None:
     terms = [fork.epoch for fork in record.forks]
     if terms != sorted(set(terms)):

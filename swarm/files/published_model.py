@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
@@ -62,7 +63,12 @@ class PublishedModel:
             self._offer(file)
 
     async def fetch_stage(
-        self, cut: Cut, donors: Sequence[PeerID], progress: Callable[[int, int], None]
+        self,
+        cut: Cut,
+        donors: Sequence[PeerID],
+        progress: Callable[[int, int], None],
+        *,
+        bytes_max: float = math.inf,
     ) -> None:
         """Download one stage's tensors. `progress` is called with (bytes done, total bytes)."""
         tied = await run_sync(may_be_tied, self._folder)
@@ -77,7 +83,7 @@ class PublishedModel:
         # A stage is loaded from all files that are present, whatever the index says about them.
         files = [f for f in self._files if not index or f.named.name in shards or f.path.exists()]
         async with self._lock:
-            await self._fetch(files, wanted, donors, progress)
+            await self._fetch(files, wanted, donors, progress, bytes_max)
             for file in self._files:
                 await run_sync(file.discard_download)
 
@@ -110,13 +116,14 @@ class PublishedModel:
         wanted: Wanted,
         donors: Sequence[PeerID],
         progress: Callable[[int, int], None],
+        bytes_max: float = math.inf,
     ) -> None:
         sizes = []
         for file in files:
             await run_sync(file.open)
             sizes.append(await run_sync(file.missing_bytes, wanted, abandon_on_cancel=True))
         total = sum(sizes)
-        check_download(total, self._bytes_max)
+        check_download(total, min(bytes_max, self._bytes_max))
 
         def tell(end: int, remaining: int) -> None:
             progress(end - remaining, total)

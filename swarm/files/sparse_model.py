@@ -6,6 +6,7 @@ the rest of their file, and any member can pass on those that it has.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -83,11 +84,16 @@ class SparseModel:
             await self._fetch({file: [await run_sync(header_span, file.path)]}, donors)
 
     async def fetch_stage(
-        self, cut: Cut, donors: Sequence[PeerID], progress: Callable[[int, int], None]
+        self,
+        cut: Cut,
+        donors: Sequence[PeerID],
+        progress: Callable[[int, int], None],
+        *,
+        bytes_max: float = math.inf,
     ) -> None:
         """Download one stage's tensors. `progress` is called with (bytes done, total bytes)."""
         async with self._lock:
-            await self._fetch(await run_sync(self._spans, cut), donors, progress)
+            await self._fetch(await run_sync(self._spans, cut), donors, progress, bytes_max)
 
     async def has_stage(self, cut: Cut) -> bool:
         """Tell whether all of a stage's tensors are on this disk."""
@@ -158,11 +164,12 @@ class SparseModel:
         spans: dict[ChunkFile, list[range]],
         donors: Sequence[PeerID],
         progress: Callable[[int, int], None] = lambda done, total: None,
+        bytes_max: float = math.inf,
     ) -> None:
         wanted = {file: covering(spans[file], file.manifest.chunk_bytes) for file in spans}
         sizes = {file: bytes_in(file.manifest, wanted[file]) for file in spans}
         later = total = sum(sizes.values())
-        check_download(total, self._bytes_max)
+        check_download(total, min(bytes_max, self._bytes_max))
 
         def tell(remaining: int) -> None:
             progress(total - later - remaining, total)
@@ -176,7 +183,7 @@ class SparseModel:
             self._verified[file] |= chunks
 
 
-def check_download(byte_count: int, bytes_max: int) -> None:
+def check_download(byte_count: int, bytes_max: float) -> None:
     """Raise DataError if a download exceeds the operator's limit."""
     if byte_count > bytes_max:
         raise DataError(

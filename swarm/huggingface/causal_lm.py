@@ -19,6 +19,7 @@ from murmura.swarm.huggingface.drawn import redraw
 from murmura.swarm.huggingface.frozen import FrozenWeight
 from murmura.swarm.huggingface.fused import fuse_adapters
 from murmura.swarm.huggingface.loss import row_sums, token_losses
+from murmura.swarm.huggingface.meta import meta_parameters
 from murmura.swarm.huggingface.mixture import Balance, with_loss
 from murmura.swarm.huggingface.recomputation import recomputing
 from murmura.swarm.huggingface.weights import Place, Tensors, Weights, fill
@@ -186,9 +187,7 @@ def stored_config(folder: Path, *, tied: bool | None, files: int) -> PreTrainedC
 @offline()
 def skeleton(config: PreTrainedConfig) -> Any:
     """Build a model whose parameters are on the meta device. Its buffers are real. Raises DataError."""
-    from accelerate import init_empty_weights
-
-    with init_empty_weights(include_buffers=False):
+    with meta_parameters():
         network: Any = bare(config)
     network.tie_weights()
     return network

@@ -92,6 +92,8 @@ def _unused_settings(run: RunSpec) -> UnusedSettings:
     spec = pipeline_of(run)
     if spec.stages == 1:
         yield "pipeline", ("activations",), "with one stage"
+    if not spec.copies:
+        yield "pipeline", ("audits",), "without copies"
 
 
 def _per_stage(column: str, text: str) -> Metric:
@@ -159,6 +161,8 @@ INFO: Final = ModeInfo(
             counts=True,
             help="Members that this node, as the leader, evicted for wrong results.",
         ),
+        Metric(key="audits_passed", counts=True, help="Audits by this node that a host passed."),
+        Metric(key="audits_failed", counts=True, help="Audits by this node that a host failed."),
         Metric(
             key="copy_sent_bytes",
             counts=True,
@@ -183,7 +187,7 @@ INFO: Final = ModeInfo(
     weights_sha256=lambda run: run.settings(PipelineSpec).weights_sha256,
     last_members=last_members,
     waits_for=waits_for,
-    history_files=("records.*", "vote.*"),
+    history_files=("records.*", "vote.*", "audits.*"),
     checkpoint_parts=checkpoint_parts,
     check_start="murmura.swarm.pipeline.stage.start:check_start",
     check_export="murmura.swarm.export.single_file:check_stages",

@@ -43,6 +43,9 @@ from murmura.swarm.mode import (
     StageMissingError,
 )
 from murmura.swarm.mode_info import ExportOptions
+from murmura.swarm.pipeline.audits.auditing import Auditing, open_transcript
+from murmura.swarm.pipeline.audits.report import NO_AUDITS, AuditReport
+from murmura.swarm.pipeline.audits.store import AuditStore
 from murmura.swarm.pipeline.copies.copying import Copying
 from murmura.swarm.pipeline.copies.report import copies_status, cost_of_forcing, outlook
 from murmura.swarm.pipeline.copies.store import facts_of
@@ -142,7 +145,7 @@ class PipelineMode:
         self._score = FinalScore(
             context.run,
             context.folder,
-            lambda: "" if self._complete else None,
+            lambda: "" if self._complete and not self._awaits_audit else None,
             context.checkpoints.store,
         )
         self._times = StepTimes(context.run)
@@ -157,8 +160,13 @@ class PipelineMode:
         self._goes_back = False
         """This membership has ended, and the next one resumes from disk."""
         self._initial: InitialState | None = None
+        self._audit_store = AuditStore(context)
+        self._auditing: Auditing | None = None
         self._superseded = Superseded(
-            context.checkpoints, context.contributions, is_small=self._spec.copies
+            context.checkpoints,
+            context.contributions,
+            is_small=self._spec.copies,
+            is_undoing=self._audit_store.has_undone,
         )
         self._resuming = Resuming(context, self._steps_lately)
         self._copying: Copying | None = None
@@ -184,6 +192,7 @@ class PipelineMode:
         return {
             **wire,
             **copies,
+            **(self._auditing.endpoints if self._auditing is not None else {}),
             STATE_SERVICE: self._recutter.beside(wire[STATE_SERVICE]),
             GENERATE_SERVICE: self._generation.endpoint,
             PERFORMANCE_SERVICE: self._monitor.endpoint,
@@ -200,6 +209,7 @@ class PipelineMode:
     ) -> None:
         context = self._context
         node_options = self._context.options
+        await self._audit_store.load()
         restart = await self._from_disk()  # also after a failure, which may have ended the quorum
         self._goes_back = self._forces_term = False
         # A former member never creates the run again: it resumes from disk, or joins.
@@ -235,7 +245,7 @@ class PipelineMode:
                 signer=context.signer,
                 verify=context.verify,
                 rng=rng,
-                hooks=self._hooks(),
+                hooks=self._hooks(resources),
             ) as peer,
             trio.open_nursery() as nursery,
         ):
@@ -253,6 +263,7 @@ class PipelineMode:
             )
             self._start_monitoring(peer, resources, nursery)
             self._start_copying(peer, resources, nursery)
+            self._start_auditing(peer, resources, nursery)
             nursery.start_soon(generation.run)
             nursery.start_soon(self._superseded.run, resources.compute)
             nursery.start_soon(self._prepare_data, peer, generation.client)
@@ -265,7 +276,7 @@ class PipelineMode:
             finally:
                 self._handing_over.cancel()
                 self._note_end(peer)
-                self._monitor = self._recutter = None
+                self._monitor = self._recutter = self._auditing = None
                 self._peer = self._resources = self._generation = self._copying = None
 
     def _start_monitoring(
@@ -304,6 +315,7 @@ class PipelineMode:
         assert resources is not None
         with trio.move_on_after(_BACK_REST_S):
             await peer.come_to_rest()
+        await self._audit_store.save()
         for part in self.parts():
             await self._context.checkpoints.offer(part, resources.compute, last=True)
         if await self._from_disk() is None:
@@ -345,6 +357,8 @@ class PipelineMode:
         peer = self._peer
         if peer is None or peer.draining:
             raise NotReadyError("this node is starting or stopping")
+        if self._auditing is not None and self._auditing.dismiss():
+            return "the accusation is dismissed, and the accused host's work stays in the model"
         if peer.restarting is not None and peer.restarting.mutes_ledger:
             peer.restarting.core.force()
         elif peer.ledger.lacks_majority:
@@ -360,6 +374,9 @@ class PipelineMode:
         ledger = peer.ledger if peer is not None else None
         member = ledger.member if ledger is not None else None
         diverged = (peer.diverged if peer is not None else "") or self._divergence.problem
+        audits = self._audits
+        if audits is not None and audits.core.is_busy:
+            diverged = ""  # a faulty host may be the cause
         role = "" if peer is None else "trains" if not self._context.options.host else "joins"
         return Progress(
             in_run=self._last is not None,
@@ -368,7 +385,7 @@ class PipelineMode:
             steps=self._spec.steps,
             finished=self._has_final_model
             and not (self._copies is not None and self._copies.is_finishing)
-            and not (self._final.pending or self._score.pending or diverged),
+            and not (self._final.pending or self._score.pending or self._awaits_audit or diverged),
             loss=self._last_step.loss if self._last_step is not None else None,
             held_out_loss=self._held_out if self._final.loss is None else self._final.loss,
             answers=self._score.answers,
@@ -377,12 +394,13 @@ class PipelineMode:
             waiting_for=self._waiting_for(ledger) if ledger is not None else None,
             resting=peer is not None and self._is_resting(peer),
             diverged=bool(diverged),
-            warnings=self._superseded.warnings,
+            warnings=(*self._superseded.warnings, *(audits.warnings if audits else ())),
             problems=tuple(
                 filter(
                     None,
                     (
                         diverged,
+                        *(audits.problems if audits else ()),
                         self._start_problem,
                         self._vote_problem,
                         str(self._given_up or ""),
@@ -416,6 +434,7 @@ class PipelineMode:
             return status
         status |= membership_status(peer)
         status |= copies_status(self._copying, peer.ledger, self._holders, self._context.unix_s())
+        status |= self._audits.status(self._audit_store.outcomes) if self._audits else NO_AUDITS
         if self._monitor is not None:
             status |= self._monitor.status(status["copies"])
         return status | hosting_status(peer, self._resources.compute)
@@ -426,6 +445,7 @@ class PipelineMode:
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the whole model, gathering stages from peers."""
+
         peer = self._peer
         resources = self._resources
         if peer is None or resources is None:
@@ -451,11 +471,16 @@ class PipelineMode:
         return self._spec.copies and peer.restarting is not None and peer.restarting.mutes_ledger
 
     def _waiting_for(self, ledger: Ledger) -> str | None:
+        if self._audits is not None and (awaited := self._audits.waiting_for):
+            is_short = ledger.lacks_majority and self._audits.is_undoing
+            return f"a majority, for {awaited}; {_FORCE}" if is_short else awaited
         if self._divergence.halted and not ledger.leaving:
             return HALTED
         if self._has_final_model and not ledger.leaving:
             is_copying = self._copies is not None and self._copies.is_finishing
-            return "the final model to reach all members" if is_copying else _COMPLETE
+            if is_copying:
+                return "the final model to reach all members"
+            return "the audit of the last step" if self._awaits_audit else _COMPLETE
         if ledger.held:
             return "the owner's recut of the stages"
         peer = self._peer
@@ -503,7 +528,8 @@ class PipelineMode:
     def _is_resting(self, peer: PipelinePeer) -> bool:
         """Return whether the next step has a valid reason to be late."""
         is_advancing = peer.progress.is_advancing or bool(self._awaited_weights)
-        return is_advancing or peer.ledger.held or self._waits_to_begin(peer.ledger)
+        is_held = peer.ledger.held or self._is_disputed
+        return is_advancing or is_held or self._waits_to_begin(peer.ledger)
 
     def _waits_to_begin(self, ledger: Ledger) -> bool:
         """Return whether the run is waiting for more peers before its first step."""
@@ -512,7 +538,7 @@ class PipelineMode:
             self._spec.stages, self._spec.replicas_to_start
         )
 
-    def _hooks(self) -> PeerHooks:
+    def _hooks(self, resources: Resources) -> PeerHooks:
         lifecycle = self._context.lifecycle
         return PeerHooks(
             record_learned=self._record_learned,
@@ -524,6 +550,7 @@ class PipelineMode:
             fetch_weights=self._context.fetch_weights,
             on_disk=self._on_disk,
             before_step=self._before_step,
+            transcript=open_transcript(self._context, resources) if self._spec.audits else None,
             best_part=functools.partial(served_part, self._context.checkpoints.best),
         )
 
@@ -541,7 +568,9 @@ class PipelineMode:
         is_first_start = not self._begun  # the flags apply to it alone
         if not node_options.host or (node_options.begin_anew and is_first_start):
             return None
-        found = await self._resuming.find(goes_back=self._goes_back)
+        found = await self._resuming.find(
+            goes_back=self._goes_back, step_max=self._audit_store.step_max
+        )
         if found is None:
             return None
         claims = found.disk.claims
@@ -570,6 +599,41 @@ class PipelineMode:
                 holders=self._holders,
             )
             nursery.start_soon(self._copying.run)
+
+    def _start_auditing(
+        self, peer: PipelinePeer, resources: Resources, nursery: trio.Nursery
+    ) -> None:
+        if self._spec.audits:
+            self._auditing = Auditing(
+                self._context,
+                resources,
+                peer,
+                self._copying,
+                self._audit_store,
+                known=self._last or self._came_with,
+                is_alarmed=lambda: self._divergence.is_alarming,
+                changed=self._update_halt,
+            )
+            self._auditing.observe()
+            nursery.start_soon(self._auditing.run)
+
+    @property
+    def _audits(self) -> AuditReport | None:
+        core = self._auditing.core if self._auditing is not None else None
+        return AuditReport(self._context, core) if core is not None else None
+
+    @property
+    def _is_disputed(self) -> bool:
+        return self._audits is not None and self._audits.core.halts
+
+    @property
+    def _awaits_audit(self) -> bool:
+        """Whether an audit may still undo the last step."""
+        return self._spec.audits and not (self._audits and self._audits.core.is_settled)
+
+    def _update_halt(self) -> None:
+        if self._peer is not None:
+            self._peer.trainer.halted = self._divergence.halted or self._is_disputed
 
     @property
     def _copies(self) -> Copies | None:
@@ -649,6 +713,12 @@ class PipelineMode:
         peer = self._peer
         if peer is not None and peer.ledger.record == record:
             self._superseded.follow(record, self._came_with)
+        if (
+            self._last
+            and record.step < self._last.step
+            and self._audit_store.has_undone(record.step)
+        ):
+            self._forget_losses()
         self._last = record
         if self._came_with is not None and peer is not None and peer.ledger.member is not None:
             self._is_in(record, self._came_with)
@@ -673,9 +743,19 @@ class PipelineMode:
         self._record_validation(record)
         self._judge(record)
         self._holders.learned(record)
+        if self._auditing is not None:
+            self._auditing.learned(record)
         if self._monitor is not None:
             self._monitor.learned(record)
         self._journal.write(record)
+
+    def _forget_losses(self) -> None:
+        """A faulty host's work is undone, and with it any divergence that it has caused."""
+        store = self._context.checkpoints.best
+        store.set_diverged(None)
+        self._divergence = Divergence(halts=True)
+        self._divergence.resume(background_of(self._run, store.history))
+        self._last_step = self._held_out = None
 
     def _is_sample_due(self, record: Record) -> bool:
         every = self._run.training.evaluate_every
@@ -713,8 +793,7 @@ class PipelineMode:
         if self._loss_reporters - reporters and not self._complete:
             divergence.lift_halt()
         self._loss_reporters = reporters
-        if self._peer is not None:
-            self._peer.trainer.halted = divergence.halted
+        self._update_halt()
 
     def _is_in(self, record: Record, came_with: Record) -> None:
         """Handle this node's admission. If it joined another history, set its files aside so that the two are never mixed."""

@@ -47,7 +47,7 @@ from murmura.protocols.pipeline.events import (
 )
 from murmura.protocols.pipeline.grants import Verifier, statement
 from murmura.protocols.pipeline.member import Ledger
-from murmura.protocols.pipeline.messages import Announcement, HeldState, Lease, Message
+from murmura.protocols.pipeline.messages import Announcement, HeldState, Lease, Message, Reduce
 from murmura.protocols.pipeline.progress import reduce_bytes_max, transfer_s, work_s_max
 from murmura.protocols.pipeline.restart_messages import GoBack, Offer, RestartCast, Running
 from murmura.protocols.pipeline.settings import pipeline_of
@@ -196,6 +196,8 @@ class PipelinePeer:
         self.expulsions = 0
         self.found_false = 0
         """The number of members that this node, as the leader, evicted for wrong results."""
+        self.suspended: frozenset[PeerID] = frozenset()
+        """The hosts that have failed audits. They are ignored, and so are evicted like silent members."""
         self.counters = HostCounters()
         self.on_announcement: Callable[[Announcement], None] = lambda announcement: None
         """Publishes an announcement. The topic's subscriber sets it."""
@@ -448,6 +450,9 @@ class PipelinePeer:
     def _send(self, effect: Send) -> None:
         if isinstance(effect.message, Lease):
             effect = Send(effect.peer, self._signed(effect.peer, effect.message))
+        if isinstance(effect.message, Reduce) and self.hooks.chooses_audit(effect.message.step):
+            self.hooks.audit_chosen(effect.message.step)
+            effect = Send(effect.peer, dataclasses.replace(effect.message, audited=True))
         if effect.peer != self.me:
             LEDGER.tell(self._caller, effect.peer, effect.message)
             return
@@ -468,12 +473,17 @@ class PipelinePeer:
             self._take(incoming.peer, message)
 
     def _take(self, peer: PeerID, message: Message) -> None:
-        if self._founder or self._is_muted:
+        if self._founder or self._is_muted or peer in self.suspended:
             return
+        if isinstance(message, Reduce) and message.audited and self._is_current(peer, message):
+            self.hooks.audit_chosen(message.step)
         now_s = trio.current_time()
         if isinstance(message, Lease) and peer in self.ledger.view:
             self.feed(LeaseReceived(now_s, peer, message))
         self.feed(Received(now_s, peer, message))
+
+    def _is_current(self, peer: PeerID, message: Reduce) -> bool:
+        return (peer, message.step) == (self.ledger.leader_peer, self.ledger.tally.step)
 
     # --- 2. the trainer calls one replica of each stage ---
 
@@ -518,6 +528,7 @@ class PipelinePeer:
             refuses_work=self._refuses_work,
             text=lambda step: self.shell.dataset_at(step),
             work=self.progress.work,
+            transcript=self.hooks.transcript,
         )
 
     def _refuses_work(self) -> str | None:
@@ -786,6 +797,8 @@ class PipelinePeer:
     @RESTART.handler
     async def answer_restart(self, incoming: Incoming, message: RestartCast) -> None:
         """Handle one cast of the `restart` service. A member with a quorum tells restarted nodes that the run is live."""
+        if incoming.peer in self.suspended:
+            return
         record = self.ledger.record
         if self.ledger.member is not None and record is not None:
             if isinstance(message, Running) and not self.draining:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 import trio
 from torch import Tensor
@@ -57,11 +57,14 @@ class Resuming:
                 return tensors
         return None
 
-    async def find(self, *, goes_back: bool) -> FromDisk | None:
+    async def find(
+        self, *, goes_back: bool, step_max: Callable[[Record], int | None] = lambda record: None
+    ) -> FromDisk | None:
         """Return what this node offers for a restart, or None if there is nothing.
 
         Args:
           goes_back: The members have given up the run's current state.
+          step_max: Returns the last sound step, if a record's history contains a faulty host's work.
         """
         context = self._context
         journal = context.folder / JOURNAL
@@ -85,6 +88,10 @@ class Resuming:
             found = dataclasses.replace(found, disk=disk)
         if found is None or self.stage is None:
             return found
+        if (sound := step_max(found.disk.newest)) is not None:
+            found = dataclasses.replace(found, disk=found.disk.until(sound))
+            copies = [copy for copy in copies if copy.manifest.version <= sound]
+            goes_back = goes_back or sound == context.run.first_step
         usable = (copy for copy in copies if leads_to(found.disk.newest, *copy.manifest.order))
         step = max(complete_steps(usable, self._spec.stages), default=None)
         disk = found.disk.with_copies(step, self.stage, context.run.first_step, goes_back=goes_back)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import shutil
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -94,6 +95,7 @@ class RunFiles:
         self._left_bytes = 0
         self._advanced_s = -math.inf
         self._fetched: set[Path] = set()
+        self._prefetches: set[trio.CancelScope] = set()
         self._is_restoring = False
         """Training continues meanwhile, so nothing is reported as missing."""
         info = info_of(run.mode)
@@ -160,6 +162,8 @@ class RunFiles:
 
         async def fetch(donors: Sequence[PeerID]) -> None:
             assert self._sparse is not None  # `restore` may replace it between attempts
+            for prefetch in self._prefetches:
+                prefetch.cancel()
             await self._sparse.fetch_stage(cut, donors, partial(self._progress, "model"))
 
         if self._sparse is not None:
@@ -169,6 +173,31 @@ class RunFiles:
                 self.problem = ""
                 self._advanced_s = -math.inf
             self._told("loading the weights of its stage")
+
+    async def prefetch_stage(self, cut: Cut) -> None:
+        """Fetch another member's stage in the background. It gives way to `fetch_stage`. Raises DataError."""
+        while (sparse := self._sparse) is not None:
+            scope = trio.CancelScope()
+            self._prefetches.add(scope)
+            try:
+                with scope:
+                    if isinstance(sparse, PublishedModel) or not await sparse.has_stage(cut):
+                        room = await trio.to_thread.run_sync(self._room_for_more)
+                        donors = (await self._transfers.shuffled_peers())[:_DONORS_MAX]
+                        await sparse.fetch_stage(cut, donors, lambda *_: None, bytes_max=room)
+                    return
+            except (FetchError, OSError) as error:
+                raise DataError(str(error)) from error
+            finally:
+                self._prefetches.remove(scope)
+            await trio.sleep(_AGAIN_S)
+
+    def _room_for_more(self) -> int:
+        """Return what `fetch_max_mb` leaves for further weights, up to half of the free disk."""
+        files = (path.stat() for path in Path(self.run.model.folder).iterdir())
+        used = sum({file.st_ino: 512 * file.st_blocks for file in files}.values())
+        allowed = self._transfers.config.fetch_max_mb * 1_000_000 - used
+        return max(0, min(allowed, shutil.disk_usage(self._folder).free // 2))
 
     async def has_stage(self, cut: Cut) -> bool:
         """Tell whether this node or the Hub can supply a stage's weights."""

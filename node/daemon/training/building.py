@@ -43,6 +43,7 @@ def build_services(participation: Participation) -> Iterable[Service]:
         fitting_stages=fitting_stages(run, machine.config),
         can_hold=can_hold(run, machine.config),
         fetch_weights=files.fetch_stage,
+        prefetch_weights=files.prefetch_stage,
         can_fetch_weights=files.is_stage_served,
         has_weights=files.has_stage,
         is_downloading=lambda: files.is_downloading,

@@ -39,7 +39,9 @@ def stages_of(section: Section, members: Members) -> Iterator[Stage]:
         yield Stage(
             number=number,
             hosts=hosts,
-            facts=tuple(_facts(row, len(hosts))) if row else (),
+            facts=(*_facts(row, len(hosts)), *_audit_facts(section, number, len(hosts)))
+            if row
+            else (),
             is_missing=row is not None and (not hosts or kind == "missing_host"),
             is_bottleneck=kind is not None,
         )
@@ -69,3 +71,15 @@ def _facts(row: Section, hosts: int) -> Iterator[StageFact]:
         yield StageFact(f"{copies} {noun} of step {row['copy_step']:,}")
     elif hosts < 2:
         yield StageFact("exists only once" if hosts else "no copy")
+
+
+def _audit_facts(section: Section, stage: int, hosts: int) -> Iterator[StageFact]:
+    """Replicas check each other, so a run without audits has only its lone hosts unchecked."""
+    if not (audits := section.get("audits")):
+        if hosts == 1 and len(section["stages"]) > 1:
+            yield StageFact("not audited")
+    elif (row := audits["stages"][stage])["needed"]:
+        if row["audited_step"] is not None:
+            yield StageFact(f"audited to step {row['audited_step']:,}")
+        else:
+            yield StageFact("not audited" if row["obstacle"] else "not audited yet")

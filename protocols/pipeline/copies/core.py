@@ -7,6 +7,7 @@ Rules:
     is enough to export or to resume.
   - A round is sent in exact form if that is cheap, and otherwise in compact form. The last step is
     exact, and so is a handover that has the time.
+  - Rounds that an audit needs, or that have passed one, are kept beside the newest.
   - Uploads are paced while the run can train.
 
 Invariant: a member never deletes its newest complete round of the run's history. Stages of
@@ -14,7 +15,7 @@ different steps do not form a model, so keeping only the newest copy of each sta
 nothing to resume from. `_delete` instead spares `Holdings.complete`, which depends on this disk and
 not on what others claim to hold. A copy counts only once the shell has stored it, so the old round
 stays until the last stage of a newer one is there. The exceptions are a damaged copy, and a round
-that a rollback has removed from the history.
+that a rollback has removed from the history, or that contains a faulty host's work.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from murmura.protocols.pipeline.copies.departure import Departure
 from murmura.protocols.pipeline.copies.events import (
     Capture,
     Captured,
+    CopyWanted,
     Damaged,
     Delete,
     Download,
@@ -96,7 +98,7 @@ class Copies:
         self._situation = situation
         self._held = set(held)
         self._rng = rng
-        self._rounds = Rounds()
+        self._rounds = Rounds(rng)
         self._heard: dict[PeerID, tuple[float, Inventory]] = {}
         self._told: dict[PeerID, tuple[float, Inventory]] = {}
         self._downloads: dict[PeerID, Copy] = {}
@@ -116,7 +118,21 @@ class Copies:
         hands_over = any(
             found.handover or found.for_good for found in holdings.inventories.values()
         )
-        return not (holdings.lost or hands_over or self._is_finished)
+        is_undoing = self._situation.step_max is not None
+        return not (holdings.lost or is_undoing or hands_over or self._is_finished)
+
+    @property
+    def audits_step(self) -> bool:
+        """Whether this member, as the leader, should have the step in progress audited."""
+        return self._rounds.wants_audit
+
+    @property
+    def is_capturing(self) -> bool:
+        return self._capturing is not None
+
+    def is_fetching(self, step: int) -> bool:
+        """Return whether this member is writing a copy, or downloading one of this step or before."""
+        return self.is_capturing or any(c.round.step <= step for c in self._downloads.values())
 
     @property
     def must_return(self) -> bool:
@@ -186,6 +202,8 @@ class Copies:
                 self._held.discard(event.copy)
                 self._captured = None
                 effects.append(Delete(event.copy))
+            case CopyWanted():
+                self._rounds.name(event.now_s, self._situation.record.step)
             case HandoverWanted():
                 self._for_good = math.isinf(event.seconds)
                 capacity = event.seconds * self._situation.link_bytes_per_s
@@ -201,6 +219,8 @@ class Copies:
 
     def _review(self, now_s: float) -> list[Effect]:
         others = {*self._situation.record.view} - self._situation.silent - {self._me}
+        if self._situation.audits is not None:
+            others -= self._situation.audits.suspended
         self._heard = {
             p: heard
             for p, heard in self._heard.items()
@@ -275,7 +295,7 @@ class Copies:
         begun = [copy for copy in self.holdings.holders if copy.round == Round.of(state)]
         if any(copy in self._held and copy.stage == situation.built for copy in begun):
             return None
-        if not begun and state.step != self._rounds.next_step:
+        if not begun and state.step not in (self._rounds.next_step, self._rounds.audited_step):
             return None
         sent_bytes = situation.state_bytes * (self._settings.stages - 1)
         is_cheap = sent_bytes <= EXACT_ROUND_S * LINK_SHARE * situation.link_bytes_per_s
@@ -322,6 +342,8 @@ class Copies:
         for inventory in holdings.inventories.values():
             if inventory.handover is not None and inventory.handover in holdings.holders:
                 yield [inventory.handover]
+        for step in sorted(self._situation.pinned, reverse=True):
+            yield from (holdings.states(stage, step) for stage in stages)
         for stage in stages:
             if stage in holdings.lost or self._is_finished:
                 yield holdings.current(stage)
@@ -334,6 +356,7 @@ class Copies:
         rounds = sorted({copy.round for copy in holdings.own if copy.form != "best"})
         newer = [key for key in rounds if holdings.complete is None or key > holdings.complete]
         kept = {holdings.complete, holdings.available, *newer[-_INCOMPLETE_KEPT:]}
+        kept.update(key for key in rounds if key.step in self._situation.pinned)
         for copy in sorted(self._held):
             alike = sorted(c for c in holdings.own if (c.stage, c.form) == (copy.stage, copy.form))
             if not (copy in alike[-_BEST_KEPT:] if copy.form == "best" else copy.round in kept):

@@ -13,6 +13,20 @@ from murmura.protocols.pipeline.view import Record
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class AuditNeeds:
+    """What `protocols.pipeline.audits` requires of the copies."""
+
+    pinned: frozenset[int] = frozenset()
+    """The steps whose rounds are downloaded and kept, however old they are."""
+    is_ready: bool = True
+    """A further audit can begin."""
+    is_urgent: bool = False
+    step_max: int | None = None
+    """Later steps contain a faulty host's work, so the run must return to this one."""
+    suspended: frozenset[PeerID] = frozenset()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Situation:
     """What a member's ledger, stage and link are like."""
 
@@ -38,6 +52,16 @@ class Situation:
     step_s: float = 0.0
     """The duration of a step; 0 if it is unknown."""
     link_bytes_per_s: float = ASSUMED_BYTES_PER_S
+    audits: AuditNeeds | None = None
+    """None in a run without audits."""
+
+    @property
+    def pinned(self) -> frozenset[int]:
+        return self.audits.pinned if self.audits else frozenset()
+
+    @property
+    def step_max(self) -> int | None:
+        return self.audits.step_max if self.audits else None
 
 
 # --- events ---
@@ -82,7 +106,16 @@ class HandoverWanted:
     seconds: float
 
 
-Event: TypeAlias = Tick | Observed | Received | Captured | Downloaded | Damaged | HandoverWanted
+@dataclass(frozen=True, slots=True)
+class CopyWanted:
+    """The leader has chosen the step in progress for an audit, so the present state is a round."""
+
+    now_s: float
+
+
+Event: TypeAlias = (
+    CopyWanted | Tick | Observed | Received | Captured | Downloaded | Damaged | HandoverWanted
+)
 
 
 # --- effects ---

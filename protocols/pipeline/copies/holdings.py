@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -39,6 +40,8 @@ class Holdings:
         if situation.state is not None:
             rounds.add(Round.of(situation.state))
         rounds = {key for key in rounds if leads_to(situation.record, key.term, key.step)}
+        if situation.step_max is not None:
+            rounds = {key for key in rounds if key.step <= situation.step_max}
         found: dict[Copy, list[PeerID]] = {}
         for peer, inventory in self.inventories.items():
             for copy in inventory.copies:
@@ -59,6 +62,13 @@ class Holdings:
     def complete(self) -> Round | None:
         """The newest round that is complete on this member's disk."""
         return newest_complete(self.own, self.settings.stages)
+
+    @cached_property
+    def complete_steps(self) -> set[int]:
+        """The steps of all rounds that are complete on this member's disk."""
+        held = {(copy.round.step, copy.stage) for copy in self.own if copy.form != "best"}
+        counts = Counter(step for step, _ in held)
+        return {step for step, count in counts.items() if count == self.settings.stages}
 
     @cached_property
     def lost(self) -> list[int]:

@@ -3,6 +3,8 @@
 It waits as long as redoing the steps since the copy would take. That costs at most twice as much as
 the best choice in hindsight (the ski rental problem). The return itself is an ordinary rollback.
 Without a complete copy, all training would be lost, so it waits for the host or for an operator.
+
+After a failed audit there is nothing to wait for, except the eviction of the faulty host.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ class Waiting:
     def look(self, now_s: float, holdings: Holdings) -> None:
         settings = holdings.settings
         situation = holdings.situation
-        if all(holdings.current(stage) for stage in holdings.lost):
+        if situation.step_max is None and all(holdings.current(stage) for stage in holdings.lost):
             self.remaining_s = self._since_s = None
             return
         if self._since_s is None:
@@ -40,6 +42,11 @@ class Waiting:
         redo_s = (situation.record.step - self.step) * (situation.step_s or settings.reduce_s)
         patience_s = max(redo_s, LOST_SILENCES * settings.silence_s)
         self.needs_operator = situation.awaits_holder and holdings.available is None
+        if situation.audits is not None and situation.step_max is not None:
+            self.is_replaced = situation.audits.suspended.isdisjoint(situation.record.view)
+            self.needs_operator = holdings.available is None and situation.step_max > self.step
+            is_busy = any(inventory.busy for inventory in holdings.inventories.values())
+            patience_s = patience_s if is_busy else settings.silence_s
         if any(inventory.forced for inventory in holdings.inventories.values()):
             patience_s = 0.0
             self.needs_operator = False

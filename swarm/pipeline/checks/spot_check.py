@@ -4,14 +4,14 @@ One Byzantine or faulty machine can corrupt the whole model. Only the leader can
 of its own microbatches, 1% of the run's total. Replicas hold bit-identical state, so honest results differ only slightly
 between machines.
 
-This covers activations and their gradients. `gradient_check` covers the gradients of the parameters.
+This covers activations and their gradients. `gradient_check` covers the gradients of the parameters, and
+`swarm.pipeline.audits` the stages with too few replicas.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import logging
-import math
 import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -29,7 +29,8 @@ from murmura.protocols.pipeline.view import View
 from murmura.protocols.run import RunSpec
 from murmura.swarm.calls import CALL_FAILURES, Refusal, WireTensor
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.pipeline.transfer.boundary import Boundary, coding_error
+from murmura.swarm.pipeline.checks.comparison import FAR, REROUTED_TOKENS, Tolerance, deviation
+from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor
 from murmura.swarm.pipeline.transfer.shapes import input_spec, output_spec
 
@@ -51,12 +52,7 @@ _WAITING_MAX: Final = 4
 _ASKED_MAX: Final = 3
 """The limit on other replicas queried per check."""
 _DEADLINE_S: Final = 30.0
-_FAR: Final = 0.2
-"""The tolerance, relative to a vector's norm. Machines that compute in bfloat16 are within 0.05."""
-_FAR_TOKENS_MAX: Final = 0.02
-"""The share of tokens that may be far off: rounding can send a token to another expert."""
-_SMALL_TOKEN: Final = 0.25
-"""Relative to the mean norm. Smaller tokens, such as gradients near zero loss, get the tolerance of this size."""
+_FAR: Final = FAR
 
 AskAgain: TypeAlias = Callable[[AskStage, Sequence[WireTensor]], Awaitable[EncodedTensor]]
 
@@ -100,7 +96,7 @@ class SpotChecker:
         self._me = me
         self._codec = codec
         self._boundary = Boundary(run, codec)
-        self._tolerance = math.hypot(_FAR, coding_error(run))
+        self._tolerance = Tolerance.of(run)
         self._rng = rng
         self._leads = leads
         self._view = view
@@ -213,7 +209,7 @@ class SpotChecker:
 
 
 def _odd_ones(
-    answers: Mapping[PeerID, Tensor | None], me: PeerID, tolerance: float
+    answers: Mapping[PeerID, Tensor | None], me: PeerID, tolerance: Tolerance
 ) -> list[PeerID] | None:
     """Return the peers that differ from this node's result, or else from the majority's. Return None if there is neither."""
     judges = (me,) if me in answers else tuple(answers)
@@ -221,20 +217,15 @@ def _odd_ones(
         odd = [
             peer
             for peer, made in answers.items()
-            if not _are_alike(answers[judge], made, tolerance)
+            if not _are_alike(answers[judge], made, tolerance.far, tolerance.far_tokens)
         ]
         if judge == me or 2 * len(odd) < len(answers):
             return odd
     return None
 
 
-def _are_alike(one: Tensor | None, other: Tensor | None, tolerance: float) -> bool:
-    if one is None or other is None:
-        return False
-    longest = max(float(one.norm()), float(other.norm()))
-    if not float((one - other).norm()) <= tolerance * longest < math.inf:
-        return False
-    # The first token of a pretrained model can outweigh all others together.
-    norms = one.norm(dim=-1).maximum(other.norm(dim=-1))
-    far = (one - other).norm(dim=-1) > tolerance * norms.clamp(min=_SMALL_TOKEN * norms.mean())
-    return float(far.float().mean()) <= _FAR_TOKENS_MAX
+def _are_alike(
+    one: Tensor | None, other: Tensor | None, far: float = _FAR, far_tokens: float = REROUTED_TOKENS
+) -> bool:
+    """The defaults suit any model without a coarse code."""
+    return one is not None and other is not None and deviation(one, other, far_tokens) <= far

@@ -14,8 +14,10 @@ from murmura.protocols.core import Received, Send, Tick
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.pipeline.copies.core import Copies
 from murmura.protocols.pipeline.copies.events import (
+    AuditNeeds,
     Capture,
     Captured,
+    CopyWanted,
     Damaged,
     Delete,
     Download,
@@ -86,6 +88,8 @@ class Copying:
         self.problem = ""
         self.departing = False
         """See `Situation`."""
+        self.audits: AuditNeeds | None = None
+        """In an audited run, it is set before the core starts."""
         self.uploads = uploads
         self.endpoint = COPIES.endpoint(self._answer)
         self._context = context
@@ -117,6 +121,25 @@ class Copying:
         self.observe()
         if self._copied is not None:
             await self._copied.wait()
+
+    def copy_now(self) -> None:
+        """Make the present state a round, for an audit."""
+        self.observe()
+        self._feed(CopyWanted(trio.current_time()))
+
+    def states(self, stage: int, step: int) -> list[StoredCopy]:
+        """Return this node's copies of a stage's state, the exact one first."""
+        wanted = (c for c in self.held if (c.stage, c.round.step) == (stage, step))
+        return [self.held[copy] for copy in sorted(wanted, reverse=True) if copy.form != "best"]
+
+    async def own_roots(self, stage: int, step: int) -> tuple[bytes, ...]:
+        """Return the hashes of the copies that this node has made of a state, once they are written."""
+        await self.until(lambda core: not core.is_capturing)
+        signed = (stored.certificate for stored in self.states(stage, step))
+        return tuple(each.copy.root for each in signed if each.author == self._context.me)
+
+    def is_fetching(self, step: int) -> bool:
+        return self.core is not None and self.core.is_fetching(step)
 
     async def pass_on(self) -> None:
         """Set `departing`. Return once this node is the last holder of nothing, or that has failed."""
@@ -218,6 +241,7 @@ class Copying:
             departing=self.departing,
             step_s=self._step_s() or min(filter(None, earlier_s), default=0.0),
             link_bytes_per_s=self.uploads.pacer.bytes_per_s,
+            audits=self.audits,
         )
 
     def _feed(self, event: Event) -> None:
@@ -322,8 +346,15 @@ class Copying:
         leader = peer.ledger.lead
         if leader is None or peer.draining or peer.rollback.due.is_set():
             return
-        if core.must_return and leader.lost_stages():
-            record = core.holdings.situation.record
+        record = core.holdings.situation.record
+        if core.must_return and core.holdings.situation.step_max is not None:
+            log.warning(
+                "undoing a faulty host's work: going back from step %d to step %d",
+                record.step,
+                core.waiting.step,
+            )
+            await peer.rollback.order(record)
+        elif core.must_return and leader.lost_stages():
             log.warning(
                 "the hosts of stages %s have not returned: going back from step %d to step %d",
                 core.holdings.lost,

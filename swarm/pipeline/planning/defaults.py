@@ -38,13 +38,16 @@ def _copy_keys(work: Workload) -> Table:
     if model is None or work.stages == 1:
         return {}
     mbit_s = work.upload_bytes_s * 8 / 1e6
-    pace = {"upload_mbit_s": Commented(mbit_s or None, "copies of the stages take a tenth of this")}
+    keys = {
+        "upload_mbit_s": Commented(mbit_s or None, "copies of the stages take a tenth of this"),
+        "audits": Commented(True, "members check one another's stages, and undo faults"),
+    }
     if model.lora:
-        return pace
+        return keys
     sent_bytes = _PARAMETER_BYTES * model.parameters * (work.stages - 1) / work.stages
     if sent_bytes / (LINK_SHARE * (work.upload_bytes_s or ASSUMED_UPLOAD_BYTES_S)) > _ROUND_S_MAX:
         return {}
-    return pace | {"copies": Commented("always", "every member keeps a copy of every stage")}
+    return keys | {"copies": Commented("always", "every member keeps a copy of every stage")}
 
 
 DEFAULT_TABLE: Final = ModeTable(_table, "the model is split into stages, and each node hosts one")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.pipeline.settings import pipeline_of
@@ -12,6 +13,9 @@ from murmura.swarm.models import footprint
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.models.footprint import parameters_of as parameters_of
 from murmura.swarm.pipeline.transfer.shapes import sent_bytes_max, stage_cut
+
+_GROUP_BYTES_MAX: Final = 1 << 30
+"""Larger groups would save an auditor little time."""
 
 
 def forecast(run: RunSpec) -> tuple[Forecast, ...]:
@@ -51,6 +55,30 @@ def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
         ),
         trainer_bytes=_retained_bytes(run),
     )
+
+
+def layer_groups(run: RunSpec, stage: int, memory_bytes: int) -> list[Cut]:
+    """Divide a stage into the groups of layers that an auditor loads in turn; none if a layer is too large."""
+    whole = stage_cut(run, stage)
+    if run.model.transformer is None:
+        return [whole]
+
+    def group(start: int, stop: int) -> Cut:
+        is_first = whole.is_first and start == whole.layers.start
+        return Cut(range(start, stop), is_first, whole.is_last and stop == whole.layers.stop)
+
+    def size(cut: Cut) -> int:
+        found = forecast_of(run, cut)
+        return found.device_bytes + found.activation_bytes_min
+
+    groups: list[Cut] = []
+    for layer in whole.layers:
+        longer = group(groups[-1].layers.start, layer + 1) if groups else None
+        if longer and size(longer) <= min(memory_bytes, _GROUP_BYTES_MAX):
+            groups[-1] = longer
+        else:
+            groups.append(group(layer, layer + 1))
+    return groups if max(map(size, groups)) <= memory_bytes else []
 
 
 def _retained_bytes(run: RunSpec) -> int:

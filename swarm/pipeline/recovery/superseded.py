@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 import trio
 
 from murmura.protocols.contributions.ledger import Ledger
-from murmura.protocols.pipeline.view import Record, is_of_history, is_overtaken
+from murmura.protocols.pipeline.view import Record, parted_at
 from murmura.protocols.shown import counted
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import CheckpointStore
@@ -18,25 +19,23 @@ from murmura.swarm.state.part import Part, PartFacts
 log = logging.getLogger(__name__)
 
 
-def parted_at(newest: Record, term: int, step: int) -> int | None:
-    """Return the last step that a step of a term shares with `newest`, or None if it leads there."""
-    if not is_of_history(newest, term, step):
-        return min((step, *(fork.step for fork in newest.forks)))
-    if is_overtaken(newest, term, step):
-        return min(later.step for later in newest.began if later.epoch > term)
-    return None
-
-
 class Superseded:
     """Removes the discarded steps from the contributions, and keeps their last checkpoint.
 
     Args:
       is_small: A stage is so cheap to keep that even a single step is worth it.
+      is_undoing: Whether a return to a step undoes a faulty host's work, which is not worth keeping.
     """
 
     def __init__(
-        self, checkpoints: CheckpointStore, contributions: Ledger, *, is_small: bool = False
+        self,
+        checkpoints: CheckpointStore,
+        contributions: Ledger,
+        *,
+        is_small: bool = False,
+        is_undoing: Callable[[int], bool] = lambda step: False,
     ) -> None:
+        self._is_undoing = is_undoing
         self._steps_min = 1 if is_small else 2
         self._checkpoints = checkpoints
         self._contributions = contributions
@@ -78,7 +77,11 @@ class Superseded:
             latest.setdefault(checkpoint.manifest.part, checkpoint)
         for checkpoint in latest.values():
             shared = parted_at(newest, *checkpoint.manifest.order)
-            steps = 0 if shared is None else checkpoint.manifest.version - shared
+            steps = (
+                0
+                if shared is None or self._is_undoing(shared)
+                else checkpoint.manifest.version - shared
+            )
             if steps >= self._steps_min and (part := await _loaded(self._checkpoints, checkpoint)):
                 self._kept = await self._checkpoints.abandon(part, compute, steps=steps)
                 log.warning("%s", self.warnings[0])

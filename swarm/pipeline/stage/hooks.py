@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
     from murmura.swarm.pipeline.stage.model import HostedStage
+    from murmura.swarm.pipeline.stage.transcript import Transcript
 
 
 async def _nothing(part: Part) -> None:
@@ -45,3 +46,9 @@ class PeerHooks:
     """Returns a retained stage of the best model, by its name in the `state` service."""
     fetch_weights: Callable[[Cut], Awaitable[None]] | None = None
     """Waits until a stage's pretrained weights are on disk; None if all are."""
+    transcript: Transcript | None = None
+    """Keeps the stage's tensors, in an audited run."""
+    chooses_audit: Callable[[int], bool] = lambda step: False
+    """Returns whether this node, as the leader, wants the step that it is about to commit audited."""
+    audit_chosen: Callable[[int], None] = lambda step: None
+    """Called when the leader has chosen that step. The stage still has the state before it."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Hashable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Final, assert_never
@@ -45,8 +46,9 @@ from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.server import StageServer
 from murmura.swarm.pipeline.stage.tally_host import TallyHost, bit_of
 from murmura.swarm.pipeline.stage.throughput import PassTimes
+from murmura.swarm.pipeline.stage.transcript import Transcript, named_tensors
 from murmura.swarm.pipeline.transfer.boundary import Boundary, Outgoing
-from murmura.swarm.pipeline.transfer.direct import DirectTransfer, Gathered, Needed
+from murmura.swarm.pipeline.transfer.direct import DirectTransfer, EncodedTensor, Gathered, Needed
 from murmura.swarm.pipeline.transfer.progress import WorkInProgress
 from murmura.swarm.pipeline.transfer.rpcs import STAGE, WORK
 from murmura.swarm.pipeline.transfer.shapes import (
@@ -56,6 +58,7 @@ from murmura.swarm.pipeline.transfer.shapes import (
     output_spec,
     target_spec,
 )
+from murmura.swarm.tensors.wire import to_wire
 
 log = logging.getLogger(__name__)
 
@@ -80,6 +83,7 @@ class StageHost(TallyHost):
       changed: Called when the tally has grown, or with True when the gradient has become unusable.
       refuses_work: Returns why the node currently accepts no work, or None.
       text: Returns the run's data, if this node has that of a step.
+      transcript: Keeps the tensors of leased calls, in an audited run.
     """
 
     def __init__(
@@ -97,6 +101,7 @@ class StageHost(TallyHost):
         refuses_work: Callable[[], str | None],
         text: Callable[[int], Sampler | None],
         work: WorkInProgress | None = None,
+        transcript: Transcript | None = None,
     ) -> None:
         super().__init__(grants, ledger)
         self.run = run
@@ -113,6 +118,7 @@ class StageHost(TallyHost):
         self._changed = changed
         self._refuses_work = refuses_work
         self._text = text
+        self._transcript = transcript
         self._in_progress = work or WorkInProgress()
         self.diverged = ""
         """What overflowed in this step, or an empty string."""
@@ -233,7 +239,7 @@ class StageHost(TallyHost):
             self._close_attempt(peer, call)
             raise
         try:
-            inputs = await self._codec.run(self._inputs_untrusted, call, gathered)
+            inputs, received = await self._codec.run(self._inputs_untrusted, call, gathered)
         except RemoteProtocolError as error:
             self._close_attempt(peer, call)
             self._direct_transfer.blame(error, gathered)
@@ -242,11 +248,24 @@ class StageHost(TallyHost):
             self._close_attempt(peer, call)
             raise _refusal(error) from error
         self._require(peer, call)  # check again: this node may have been moved meanwhile
-        if call.kind in ("forward", "evaluate"):
-            reply, output = await self._pass_forward(peer, call, inputs)
-            return await self._answered(peer, handed, reply, "output", output)
-        reply, gradient = await self._pass_backward(peer, call, inputs)
-        return await self._answered(peer, handed, reply, "gradient", gradient)
+        samples: list[Tensor] = []
+        made: Made = "output" if call.kind in ("forward", "evaluate") else "gradient"
+        if made == "output":
+            reply, result = await self._pass_forward(peer, call, inputs)
+        else:
+            reply, result = await self._pass_backward(peer, call, inputs, samples.append)
+        try:
+            encoded = () if result is None else await self._boundary.pack(result)
+        except ClosedError as error:
+            raise _refusal(error) from error
+        answer = self._answered(peer, handed, reply, made, encoded)
+        if self._transcript and (
+            samples or (call.kind == "forward" and self._is_leased(peer, call))
+        ):
+            with suppress(ClosedError):
+                tensors_kept = named_tensors(received, encoded, tuple(map(to_wire, samples)))
+                await self._codec.run_own(self._transcript.add, call, tensors_kept)
+        return answer
 
     async def _gather(
         self, peer: PeerID, tensors: tuple[WireTensor, ...], handed: DirectCall | None
@@ -273,21 +292,17 @@ class StageHost(TallyHost):
                     "a neighbour's tensor does not have the length of this microbatch",
                 )
 
-    async def _answered(
+    def _answered(
         self,
         peer: PeerID,
         handed: DirectCall | None,
         reply: WorkReply,
         made: Made,
-        tensor: Outgoing | None,
+        encoded: EncodedTensor,
     ) -> Answer:
         """Reply with the result, or cache it for the adjacent stage."""
-        if tensor is None:
+        if not encoded:
             return WORK.answer(reply)
-        try:
-            encoded = await self._boundary.pack(tensor)
-        except ClosedError as error:
-            raise _refusal(error) from error
         transfer = self._direct_transfer
         if handed is None or not (
             handed.leaves and transfer.keep(peer, handed.work, made, encoded)
@@ -339,8 +354,10 @@ class StageHost(TallyHost):
         if self._why_not_entitled(peer, call.grant, call.step, bit) is None:
             tally.settle(call.microbatch, Attempt(call.generation, call.attempt))
 
-    def _inputs_untrusted(self, call: WorkCall, gathered: Gathered) -> tuple[Tensor, ...]:
-        """Check number, dtype, shape and finiteness of a call's tensors.
+    def _inputs_untrusted(
+        self, call: WorkCall, gathered: Gathered
+    ) -> tuple[tuple[Tensor, ...], list[EncodedTensor]]:
+        """Check number, dtype, shape and finiteness of a call's tensors. Return them decoded and as received.
 
         Raises RemoteProtocolError only. It names the member that supplied a bad tensor, and no peer if the trainer sent it.
         """
@@ -359,16 +376,18 @@ class StageHost(TallyHost):
             )
         sent = iter(gathered.sent)
         inputs = []
+        received = []
         for what, spec in wanted:
             fetched = gathered.fetched.get(what)
             encoded = fetched.encoded if fetched else tuple(islice(sent, counts[what]))
+            received.append(encoded)
             try:
                 inputs.append(self._boundary.unpack_untrusted(encoded, spec, what))
             except RemoteProtocolError as error:
                 raise (error.blaming(fetched.giver) if fetched else error) from error
             if call.count and (what == "targets" or (what == "input" and call.stage == 0)):
                 self._check_text_untrusted(call, what, encoded[0])
-        return tuple(inputs)
+        return tuple(inputs), received
 
     def _check_text_untrusted(self, call: WorkCall, what: Needed, tokens: WireTensor) -> None:
         """Check that the tokens to be counted are the run's own. Raises RemoteProtocolError only."""
@@ -383,11 +402,14 @@ class StageHost(TallyHost):
 
     def _kept_as(self, peer: PeerID, call: WorkCall) -> Hashable | None:
         """Return the cache key of a forward pass whose trainer holds a lease, and so will return with a gradient."""
-        held_out = call.microbatch >= pipeline_of(self.run).microbatches
-        if held_out or not self.stage.kept.spare_bytes:
-            return None
-        refused = self._why_not_entitled(peer, call.grant, call.step, bit_of(call.microbatch))
-        return (peer, call.microbatch) if refused is None else None
+        is_kept = self.stage.kept.spare_bytes and self._is_leased(peer, call)
+        return (peer, call.microbatch) if is_kept else None
+
+    def _is_leased(self, peer: PeerID, call: WorkCall) -> bool:
+        """Return whether the caller holds the lease of this training microbatch."""
+        if call.microbatch >= pipeline_of(self.run).microbatches:
+            return False
+        return self._why_not_entitled(peer, call.grant, call.step, bit_of(call.microbatch)) is None
 
     async def _pass_forward(
         self, peer: PeerID, call: WorkCall, inputs: tuple[Tensor, ...]
@@ -406,7 +428,11 @@ class StageHost(TallyHost):
         return WorkReply(index=self._index(), counted=False), output
 
     async def _pass_backward(
-        self, peer: PeerID, call: WorkCall, inputs: tuple[Tensor, ...]
+        self,
+        peer: PeerID,
+        call: WorkCall,
+        inputs: tuple[Tensor, ...],
+        on_sample: Callable[[Tensor], None],
     ) -> tuple[WorkReply, Outgoing | None]:
         tally = self._ledger().tally
         attempt = Attempt(call.generation, call.attempt)
@@ -430,7 +456,11 @@ class StageHost(TallyHost):
         try:
             if call.kind == "loss":
                 result = await self._server.loss(
-                    *inputs, step=version, count=counting, on_counted=on_counted
+                    *inputs,
+                    step=version,
+                    count=counting,
+                    on_counted=on_counted,
+                    on_sample=on_sample if counting else None,
                 )
                 loss = result.losses[0]
                 grad_x = result.grad_x
@@ -441,6 +471,7 @@ class StageHost(TallyHost):
                     count=counting,
                     key=self._kept_as(peer, call),
                     on_counted=on_counted,
+                    on_sample=on_sample if counting else None,
                 )
         except (BusyError, ClosedError, NonFiniteError, WrongStepError) as error:
             if counting and isinstance(error, NonFiniteError):

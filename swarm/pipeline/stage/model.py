@@ -12,7 +12,7 @@ Shapes: m microbatches in one call, B = m * sequences, T tokens, C = width, n pa
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -40,6 +40,7 @@ from murmura.swarm.hosting.schedule import exact_cos, learning_rate
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.learner.batch import sequence_losses
 from murmura.swarm.models.contract import StageModule
+from murmura.swarm.pipeline.checks.comparison import joined_sample, sample_of
 from murmura.swarm.pipeline.stage.activations import KeptForwards
 from murmura.swarm.pipeline.transfer.shapes import microbatches_of
 from murmura.swarm.rehearsal.staged import RehearsingStage
@@ -85,6 +86,8 @@ class HostedStage(HostedModule):
     ) -> None:
         self.kept = KeptForwards(spare_bytes)
         self.shortage = Shortage()
+        self.sample = torch.zeros(1)
+        """In an audited run, some elements of the gradient that was accumulated last."""
         self.run = run
         self.stage = stage
         self.is_first = stage == 0
@@ -260,6 +263,12 @@ class HostedStage(HostedModule):
         inputs = [] if self.is_first else [x]
         passed_on = self.differentiate(y, grad_y, inputs, count=microbatches if count else 0)
         return passed_on[0] if passed_on else None
+
+    def accumulate(self, gradients: Sequence[Tensor]) -> None:
+        if pipeline_of(self.run).audits:
+            pairs = zip(self.layout.pieces, gradients, strict=True)
+            self.sample = joined_sample({piece.name: sample_of(each) for piece, each in pairs})
+        super().accumulate(gradients)
 
     def _changed(self) -> None:
         super()._changed()

@@ -16,6 +16,7 @@ import outcome
 import torch
 from torch import Tensor
 
+from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.device import release_cache
 from murmura.swarm.hosting.errors import (
@@ -73,9 +74,9 @@ class StageServer:
         self.pace = PassTimes()
         self._compute = compute
         self._off_device = off_device
-        self._joins = not coding_error(stage.run)
+        self._joins = not (coding_error(stage.run) or pipeline_of(stage.run).audits)
         """Whether calls may be batched. That changes their rounding, which a coarse code would amplify in
-        a retry. It is cleared when a batch runs out of memory."""
+        a retry, and an audit needs each microbatch's own gradient."""
         self._is_quick = True
 
     async def forward(self, x: Tensor, *, step: int, key: Hashable | None = None) -> Outgoing:
@@ -93,15 +94,17 @@ class StageServer:
         count: bool,
         key: Hashable | None = None,
         on_counted: Callable[[], None] | None = None,
+        on_sample: Callable[[Tensor], None] | None = None,
     ) -> Outgoing | None:
         """See HostedStage.backward.
 
         Args:
           on_counted: Called on trio's thread once this call's gradient is in the sum, before the result of any later
             work arrives. Must not raise.
+          on_sample: Called on the compute thread with this call's `HostedStage.sample`.
         """
         backward = functools.partial(self.stage.backward, count=count, key=key)
-        compute = self._timed("backward", backward)
+        compute = self._timed("backward", self._sampling(backward, on_sample))
         call = self._prepare((x, grad_y), step)
         return await self._submit(
             ("backward", count, key), call, compute, self._split_optional_rows, on_counted
@@ -115,9 +118,11 @@ class StageServer:
         step: int,
         count: bool,
         on_counted: Callable[[], None] | None = None,
+        on_sample: Callable[[Tensor], None] | None = None,
     ) -> ServedLoss:
-        """See HostedStage.loss; `on_counted` as in `backward`."""
-        compute = self._timed("loss", functools.partial(self.stage.loss, count=count))
+        """See HostedStage.loss; the callbacks are as in `backward`."""
+        loss = functools.partial(self.stage.loss, count=count)
+        compute = self._timed("loss", self._sampling(loss, on_sample))
         call = self._prepare((x, targets), step)
         return await self._submit(("loss", count), call, compute, self._split_losses, on_counted)
 
@@ -152,6 +157,18 @@ class StageServer:
         )
 
     # --- in the compute thread ---------------------------------------------------------------------------------
+
+    def _sampling(
+        self, compute: Callable[..., Whole], on_sample: Callable[[Tensor], None] | None
+    ) -> Callable[..., Whole]:
+        def sampling(*tensors: Tensor) -> Whole:
+            self.stage.sample = torch.zeros(1)
+            whole = compute(*tensors)
+            if on_sample is not None:
+                on_sample(self.stage.sample)
+            return whole
+
+        return sampling
 
     def _timed(self, kind: Pass, compute: Callable[..., Whole]) -> Callable[..., Whole]:
         def timed(x: Tensor, *others: Tensor) -> Whole:

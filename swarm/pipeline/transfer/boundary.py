@@ -69,6 +69,12 @@ class Boundary:
             return (to_wire(tensor),)
         return await self._thread.run_own(self._encode, tensor)
 
+    def as_received(self, tensor: Tensor) -> Tensor:
+        """Return what the adjacent stage would decode. Blocks."""
+        if self._kind == "exact":
+            return tensor
+        return self._decode(self._encode(tensor), tuple(tensor.shape)).to(tensor.dtype)
+
     def _encode(self, tensor: Tensor) -> EncodedTensor:
         if self._kind == "int4":
             return tuple(map(to_wire, four_bits.encode(tensor.float())))

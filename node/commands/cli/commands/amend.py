@@ -36,6 +36,7 @@ from murmura.node.stored.members import known_members
 from murmura.node.stored.run.last_run import addressed_run
 from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.node.stored.run_file.reading import read_run_file
+from murmura.node.stored.status_view.sections import section_of
 from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.amendments.amendment import CONTINUE
 from murmura.protocols.amendments.chain import Chain, Signed
@@ -167,6 +168,8 @@ def command(
         with ExitStack() as stack:
             if (daemon := _daemon_of(paths)) is None:
                 stack.enter_context(exclusive(paths.lock))
+            elif given.keys() & {*_TRAINING_OPTIONS, "recut"} and "rewind" not in given:
+                _refuse_during_dispute(daemon)
             me = Identity.load(paths.identity).peer_id
             drafter = Drafter(
                 store=store,
@@ -193,6 +196,15 @@ def _daemon_of(paths: Paths) -> Daemon | None:
     except NotRunningError:
         return None
     return call
+
+
+def _refuse_during_dispute(daemon: Daemon) -> None:
+    """An amendment would make a faulty host's work the start of the run."""
+    if (section_of(daemon("status")).get("audits") or {}).get("halted"):
+        raise ConfigError(
+            "a host is accused of wrong results, and its work is still in the model",
+            "settle that first, as `murmura status` describes",
+        )
 
 
 def _store_of(paths: Paths) -> Store:

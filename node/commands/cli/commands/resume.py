@@ -15,7 +15,8 @@ from murmura.protocols.shown import shown
     "--force",
     is_flag=True,
     help="Instead, make a stalled run continue without its missing members: a pipeline without a"
-    " quorum, or a moe run from backups or initial weights. Use it on one node, and only if they are gone for good.",
+    " quorum, or a moe run from backups or initial weights. Use it on one node, and only if they are gone for good."
+    " In a pipeline that an audit has halted, it dismisses the accusation.",
 )
 @json_option
 @node_options

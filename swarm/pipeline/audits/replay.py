@@ -1,0 +1,98 @@
+"""Recomputes both passes of another member's stage on the CPU, a few layers at a time.
+
+The forward pass keeps only the input of each group of layers, and the backward pass loads the groups
+again in reverse. A member can thus audit a stage that does not fit beside its own. The CPU also keeps
+a failing GPU from accusing others. All functions block.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import torch
+from torch import Tensor
+
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.hosting.module import PARAMETERS
+from murmura.swarm.hosting.progress import watch_layers
+from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.learner.batch import sequence_losses
+from murmura.swarm.models.contract import StageModule
+from murmura.swarm.models.cut import Cut
+from murmura.swarm.pipeline.checks.comparison import joined_sample, sample_of
+from murmura.swarm.rehearsal.staged import RehearsingStage
+from murmura.swarm.state.tensor_file import TensorReader
+
+
+@dataclass(frozen=True, slots=True)
+class Results:
+    """What a stage has computed for one microbatch; see `Slot`."""
+
+    output: Tensor | None
+    gradient: Tensor | None
+    sample: Tensor
+
+
+@dataclass(frozen=True, slots=True)
+class StageReplay:
+    """Methods raise DataError, OSError and SafetensorError."""
+
+    run: RunSpec
+    groups: Sequence[Cut]
+    copy: Path
+    """The stage's trained parameters."""
+
+    def compute(self, x: Tensor, feedback: Tensor) -> Results:
+        inputs = [x]
+        with torch.no_grad():
+            for cut in self.groups[:-1]:
+                inputs.append(self._forward(self._load(cut), cut, inputs[-1], feedback))
+        samples: dict[str, Tensor] = {}
+        output, gradient = self._differentiate(self.groups[-1], inputs.pop(), feedback, samples)
+        for cut in reversed(self.groups[:-1]):
+            assert gradient is not None
+            _, gradient = self._differentiate(cut, inputs.pop(), gradient, samples)
+        return Results(output, gradient, joined_sample(samples))
+
+    def _differentiate(
+        self, cut: Cut, x: Tensor, feedback: Tensor, samples: dict[str, Tensor]
+    ) -> tuple[Tensor | None, Tensor | None]:
+        """Return the output and the input's gradient, and add these layers to `samples`."""
+        module = self._load(cut)
+        x = x if cut.is_first else x.detach().requires_grad_()
+        y = self._forward(module, cut, x, feedback)
+        torch.autograd.backward(y, None if cut.is_last else feedback)
+        for name, weight in module.named_parameters():
+            if weight.requires_grad:
+                gradient = torch.zeros_like(weight) if weight.grad is None else weight.grad
+                samples[name] = sample_of(gradient).clone()
+        return None if cut.is_last else y.detach(), x.grad
+
+    def _forward(self, module: StageModule, cut: Cut, x: Tensor, targets: Tensor) -> Tensor:
+        """Return the activations, or the loss at the end of the model."""
+        run = self.run
+        rehearsing = RehearsingStage(run, module) if run.training.rehearsal else None
+        if not cut.is_last:
+            y: Tensor = rehearsing.forward(x) if rehearsing else module(x)
+            return y
+        if rehearsing:
+            return rehearsing.losses(x, targets).mean()
+        return sequence_losses(run, module, x, targets).mean()
+
+    @torch.no_grad()
+    def _load(self, cut: Cut) -> StageModule:
+        if len(self.groups) > 1:
+            gc.collect()  # the modules of the previous group refer to each other
+        module = model_kind(self.run.model).build_stage(cut, self.run.seed)
+        module.sequence_weight = 1 / pipeline_of(self.run).sequences
+        module.activation_budget = 0
+        watch_layers(module)
+        reader = TensorReader(self.copy)
+        for name, weight in module.named_parameters():
+            if weight.requires_grad:
+                weight.copy_(reader.read(f"{PARAMETERS}/{name}"))
+        return module

@@ -1,0 +1,101 @@
+"""Decides whether a host's signed results are those of its stage."""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Sequence
+from typing import Final
+
+import torch
+from torch import Tensor
+
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.pipeline.audits.messages import Outcome, Slot
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.pipeline.audits.replay import Results, StageReplay
+from murmura.swarm.pipeline.audits.rounding import Bfloat16Rounding
+from murmura.swarm.pipeline.audits.traces import Evidence
+from murmura.swarm.pipeline.checks.comparison import Tolerance, deviation
+from murmura.swarm.pipeline.transfer.boundary import Boundary
+from murmura.swarm.pipeline.transfer.shapes import has_length, input_spec, output_spec, target_spec
+from murmura.swarm.tensors.wire import tensor_untrusted
+
+log = logging.getLogger(__name__)
+
+_SAMPLE_FAR: Final = 0.25
+_ROUNDING_FACTOR: Final = 2.0
+"""Another device's rounding may have this many times the effect of the auditor's own."""
+
+
+def verdict_untrusted(replay: StageReplay, boundary: Boundary, evidence: Evidence) -> Outcome:
+    """Return `passed`, `failed` or `unclear`. Blocks, and raises as `replay` or RemoteProtocolError.
+
+    Some microbatches amplify rounding, such as those with a loss near zero. Before a host fails, the
+    stage is therefore computed again in bfloat16, and the tolerance grows by the difference.
+    """
+    x, feedback, claimed = _decode_untrusted(replay.run, boundary, evidence)
+    tolerance = Tolerance.of(replay.run)
+    limits = tolerance.far, tolerance.far, _SAMPLE_FAR
+    exact = replay.compute(x, feedback)
+    errors = _deviations(claimed, exact, tolerance)
+    if all(error <= limit for error, limit in zip(errors, limits, strict=True)):
+        return "passed"
+    with Bfloat16Rounding():  # type: ignore[no-untyped-call]
+        rounded = replay.compute(x, feedback)
+    output, gradient = (
+        None if result is None else boundary.as_received(result)
+        for result in (rounded.output, rounded.gradient)
+    )
+    coded = _deviations(Results(output, gradient, rounded.sample), exact, tolerance)
+    rounding = _deviations(rounded, exact, tolerance)
+    log.info("audited results differ: errors=%s rounding=%s", _shown(errors), _shown(coded))
+    is_wrong = any(
+        error > math.hypot(max(limit, own), _ROUNDING_FACTOR * effect)
+        for error, limit, own, effect in zip(errors, limits, coded, rounding, strict=True)
+    )
+    return "failed" if is_wrong else "unclear"
+
+
+def _shown(deviations: Sequence[float]) -> str:
+    return "/".join(f"{value:.2f}" for value in deviations)
+
+
+def _deviations(found: Results, exact: Results, tolerance: Tolerance) -> list[float]:
+    pairs = (found.output, exact.output), (found.gradient, exact.gradient)
+    passed_on = [
+        0.0 if one is None or other is None else deviation(one, other, tolerance.far_tokens)
+        for one, other in pairs
+    ]
+    sample = found.sample
+    if sample.shape != exact.sample.shape:  # the host has accumulated nothing
+        sample = torch.zeros_like(exact.sample)
+    return [*passed_on, deviation(sample[None], exact.sample[None], 0.0)]
+
+
+def _decode_untrusted(
+    run: RunSpec, boundary: Boundary, evidence: Evidence
+) -> tuple[Tensor, Tensor, Results]:
+    """Return the input, the feedback and the host's results."""
+    stage = evidence.trace.subject.stage
+    length = evidence.trace.length
+    sent = evidence.tensors["sample"]
+    if not has_length(run, length) or len(sent) != 1:
+        raise RemoteProtocolError("the trace is not that of a microbatch of this run")
+
+    def decode(slot: Slot, spec: TensorSpec, what: str = "") -> Tensor:
+        return boundary.unpack_untrusted(evidence.tensors[slot], spec, what or slot)
+
+    sample = tensor_untrusted(sent[0], TensorSpec("float32", sent[0].spec.shape[:1]), "sample")
+    before = input_spec(run, stage, 1, length)
+    gradient = decode("gradient", before) if stage else None
+    if stage == pipeline_of(run).stages - 1:
+        output = None
+        feedback = decode("feedback", target_spec(run, 1, length), "targets")
+    else:
+        after = output_spec(run, stage, 1, length)
+        output = decode("output", after)
+        feedback = decode("feedback", after)
+    return decode("input", before), feedback, Results(output, gradient, sample)

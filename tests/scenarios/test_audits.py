@@ -1,0 +1,209 @@
+"""Pipelines with a faulty host or a false accuser: real daemons."""
+
+import json
+from dataclasses import replace
+from unittest import mock
+
+import pytest
+import trio
+
+from murmura.swarm.pipeline.stage.transcript import Transcript
+from testkit.attacks.stages import FALSE_ACCUSER, FAULTS, SOUND
+from testkit.world.exports import model_hash
+from testkit.world.faulty_stages import audited_step, audits, named, set_fault
+from testkit.world.kinds import KINDS, Run
+from testkit.world.processes import CURRENT
+from testkit.world.world import play
+
+pytestmark = pytest.mark.slow
+
+NEGATED = FAULTS["negated gradient"]
+THREE = KINDS["pipeline"].with_keys({"training.steps": 10})
+TWO = KINDS["pipeline, replicas"].with_keys({"training.steps": 10})
+
+
+async def start(world, kind=THREE, flags="", stages=3):
+    """Return the run and one host per stage, once all have passed an audit."""
+    run = Run(world, kind)
+    hosts = await run.start(**{"abc"[stage]: f"--stage {stage} {flags}" for stage in range(stages)})
+    await world.until(lambda: all(map(audited_step, hosts)))
+    return run, hosts
+
+
+async def final_model(world, *nodes):
+    await world.until(lambda: all(node.progress.finished for node in nodes))
+    await nodes[0].output(f"export {nodes[0].files}/final")
+    assert not world.errors
+    return model_hash(nodes[0].files / "final")
+
+
+async def exported(node):
+    return json.loads(await node.output(f"export {node.files}/export --json"))
+
+
+@pytest.fixture(scope="module")
+def sound_model():
+    async def scenario(world):
+        _, hosts = await start(world)
+        model = await final_model(world, *hosts)
+        assert (await hosts[1].output("status")).count("audited to step 9") == 3
+        return model
+
+    return play(scenario)
+
+
+@pytest.mark.parametrize("stage", [pytest.param(0, marks=pytest.mark.guard), 1, 2])
+def test_a_confirmed_fault_leaves_no_trace_in_the_model(stage, sound_model):
+    async def scenario(world):
+        run, hosts = await start(world)
+        faulty = hosts.pop(stage)
+        set_fault(faulty, NEGATED)
+        await world.until(lambda: named(hosts[0], "suspensions") == {str(faulty.peer_id)})
+        await world.until(lambda: hosts[0].step == 1)
+        assert (await exported(hosts[0]))["step"] == 1
+        assert f"{faulty} computed stage {stage}" in (await hosts[0].murmura("status")).stdout
+        await run.join(spare := world.node("d"), hosts[0])
+        model = await final_model(world, *hosts, spare)
+        assert not faulty.progress.finished
+        assert "this node computed" in faulty.progress.problems[0]
+        return model
+
+    assert play(scenario) == sound_model
+
+
+def test_a_fault_from_the_start_returns_the_run_to_its_initial_state(sound_model):
+    async def scenario(world):
+        run = Run(world, THREE)
+        owner, faulty, other = await run.start(a="--stage 0", b="--stage 1", c="--stage 2")
+        set_fault(faulty, NEGATED)
+        await world.until(lambda: named(owner, "suspensions") and owner.step == 0)
+        await run.join(world.node("d"), owner)
+        return await final_model(world, owner, other)
+
+    assert play(scenario) == sound_model
+
+
+def test_a_repaired_host_returns_after_its_suspension(sound_model):
+    async def scenario(world):
+        mock.patch("murmura.protocols.pipeline.audits.disputes.SUSPENSION_S", 200).start()
+        _, hosts = await start(world)
+        set_fault(hosts[1], NEGATED)
+        await world.until(lambda: named(hosts[0], "suspensions"))
+        set_fault(hosts[1], SOUND)
+        await trio.sleep(150)
+        assert hosts[0].step == 1
+        return await final_model(world, *hosts)
+
+    assert play(scenario) == sound_model
+
+
+def test_a_crash_of_all_members_keeps_neither_the_fault_nor_its_host(sound_model):
+    async def scenario(world):
+        run, hosts = await start(world)
+        set_fault(hosts[1], NEGATED)
+        await world.until(lambda: all(named(host, "suspensions") for host in hosts))
+        await trio.sleep(1.1)
+        for host in hosts:
+            await host.kill()
+        for host in hosts:
+            host.start()
+        await trio.sleep(60)
+        await run.join(world.node("d"), hosts[0])
+        return await final_model(world, hosts[0], hosts[2])
+
+    assert play(scenario) == sound_model
+
+
+def test_a_run_returns_to_a_compact_copy():
+    async def scenario(world):
+        mock.patch("murmura.protocols.pipeline.copies.core.EXACT_ROUND_S", 0).start()
+        run, hosts = await start(world)
+        await run.join(world.node("d"), hosts[0], "--stage 0")
+        set_fault(faulty := hosts.pop(1), NEGATED)
+        await final_model(world, *hosts)
+        assert named(hosts[0], "suspensions") == {str(faulty.peer_id)}
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("remedy", ["ban", "dismiss"])
+def test_a_false_accuser_halts_the_run_and_evicts_nobody(remedy, sound_model):
+    async def scenario(world):
+        run, (owner, liar, other) = await start(world)
+        set_fault(liar, FALSE_ACCUSER)
+        command = f"amend --ban {liar.peer_id.short}"
+        await world.until(lambda: command in str(owner.progress.problems))
+        await trio.sleep(100)
+        status = " ".join((await owner.murmura("status")).stdout.split())
+        assert "b accuses a" in status
+        assert "c finds them correct" in status
+        assert not any(audits(n, "suspensions") or n.progress.finished for n in (owner, other))
+        assert "accuses" in (await owner.murmura(f"export {owner.files}/early")).stderr
+        assert "is accused" in (await owner.murmura("amend --steps +5")).stderr
+        assert "only another member" in (await owner.murmura("resume --force")).stderr
+        if remedy == "ban":
+            await owner.output(command)
+        else:
+            await other.output("resume --force")
+        return await final_model(world, owner, other)
+
+    assert play(scenario) == sound_model
+
+
+@pytest.mark.parametrize("remedy", ["ban", "third member"])
+def test_of_two_members_one_cannot_evict_the_other(remedy):
+    async def scenario(world):
+        run, (owner, faulty) = await start(world, TWO.with_keys({"training.steps": 30}), stages=2)
+        set_fault(faulty, NEGATED)
+        command = f"amend --ban {faulty.peer_id.short}"
+        await world.until(lambda: command in str(owner.progress.problems))
+        await trio.sleep(20)
+        halted_at = owner.step
+        await trio.sleep(60)
+        assert owner.step == halted_at < 30
+        assert owner.progress.peers == 2
+        if remedy == "ban":
+            await owner.output(command)
+            await world.until(lambda: owner.step == 1)
+        await run.join(spare := world.node("c"), owner)
+        await world.until(lambda: owner.step < halted_at)
+        await final_model(world, owner, spare)
+
+    for seed in range(2):  # either member may break ties
+        play(scenario, seed)
+
+
+def test_a_host_cannot_show_other_tensors_than_it_has_exchanged():
+    add = Transcript.add
+
+    def add_another_input(transcript, call, tensors):
+        """Keeps microbatch 0 as 1 and the reverse: correct work, but not on what was asked."""
+        if CURRENT.get().name == "b":
+            call = replace(call, microbatch=1 - call.microbatch)
+        add(transcript, call, tensors)
+
+    async def scenario(world):
+        mock.patch("murmura.protocols.pipeline.copies.rounds.AUDIT_ROUNDS", 1).start()
+        _, (owner, liar, _) = await start(world, THREE.with_keys({"training.steps": 100}))
+        mock.patch.object(Transcript, "add", add_another_input).start()
+        await world.until(lambda: "stage 1 is not audited after" in str(owner.progress.warnings))
+        await world.until(lambda: str(liar.peer_id) in named(owner, "accusations"))
+        await trio.sleep(60)
+        assert audited_step(owner) == 1
+        assert not audits(owner, "suspensions")
+
+    play(scenario)
+
+
+def test_an_auditor_keeps_to_its_download_limit():
+    async def scenario(world):
+        kind = replace(TWO, base={"num_hidden_layers": 2, "intermediate_size": 16384})
+        run = Run(world, kind)
+        await run.found(owner := world.node("a"), "--stage 0")
+        size = (owner.files / "first-base" / "model.safetensors").stat().st_size
+        await run.join(world.node("b"), owner, f"--fetch-max-mb {int(0.9 * size / 1e6)}")
+        await final_model(world, owner, world.node("b"))
+        assert [row["audited_step"] for row in audits(owner, "stages")] == [None, 9]
+        assert "stage 0 is not audited: no other member can get" in owner.progress.warnings[0]
+
+    play(scenario)
