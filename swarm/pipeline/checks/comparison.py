@@ -17,7 +17,7 @@ FAR: Final = 0.2
 """The tolerance, relative to a vector's norm. Machines that compute in bfloat16 are within 0.1."""
 FAR_TOKENS: Final = 0.02
 """The share of tokens that may be far off."""
-REROUTED_TOKENS: Final = 0.25
+REROUTED_TOKENS: Final = 0.125
 """The same for a mixture, where rounding sends some tokens to another expert in every layer."""
 _SMALL_TOKEN: Final = 0.25
 """Relative to the mean norm. Smaller tokens, such as gradients near zero loss, get the tolerance of this size."""
