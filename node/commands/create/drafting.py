@@ -10,9 +10,12 @@ from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.design import Design, Work
 from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.findings import Dataset, Findings
+from murmura.node.commands.create.link import with_activations
 from murmura.node.commands.create.rehearsal import rehearsal_table
 from murmura.node.errors import ConfigError
 from murmura.node.modes import info_of
+from murmura.node.stored.forecast.hardware import Hardware
+from murmura.node.stored.forecast.plan import plan_for
 from murmura.protocols.shown import duration
 from murmura.swarm.planning.tables import Commented, Table, Workload, plain_values
 
@@ -20,9 +23,28 @@ _EVALUATED_MIN: Final = 16
 _OVERRUN_MAX: Final = 1.01
 
 
-def draft_run(choices: Choices, found: Findings) -> Draft:
-    """Raises ConfigError if there is too little data."""
-    design = _design_within_hours(choices, found)
+def draft_run(choices: Choices, found: Findings, layers: tuple[int, ...] = ()) -> Draft:
+    """Return a draft that fits in the hours asked for. Raises ConfigError.
+
+    Args:
+      layers: those of each stage, if the members' memory decides them.
+    """
+    asked_s = choices.hours * 3600
+    placement: Table = {"layers": Commented(layers or None, "in each stage")}
+    while True:  # a shorter run may have another batch size, and so another overhead
+        design = _design(choices, found)
+        draft = _draft(choices, found, design).with_keys(choices.run_mode, placement)
+        if choices.stages > 1:
+            seconds, machines = _pipeline_time(draft, choices, found)
+        else:
+            seconds, machines = _time_alone(design, choices, found)
+        if not asked_s or seconds <= _OVERRUN_MAX * asked_s or design.work.steps <= 1:
+            takes = f"about {duration(seconds)} on {machines}"
+            return draft.with_keys("training", _length_keys(choices, found, design.work, takes))
+        choices = replace(choices, hours=choices.hours / (seconds / asked_s))
+
+
+def _draft(choices: Choices, found: Findings, design: Design) -> Draft:
     mode = info_of(choices.run_mode).default_table
     if mode is None:
         raise ConfigError(f"the mode {choices.run_mode} has no default table", "write its run file")
@@ -33,7 +55,7 @@ def draft_run(choices: Choices, found: Findings) -> Draft:
             "data": found.data.table,
             "model": design.model,
             "training": {
-                **_length_keys(choices, found, design),
+                **_length_keys(choices, found, design.work),
                 **_evaluation_keys(choices, found.data, design.work),
                 "rehearsal": rehearsal_table(found.data.rehearsal),
             },
@@ -65,26 +87,30 @@ def _workload(choices: Choices, found: Findings, design: Design) -> Workload:
     )
 
 
-def _design_within_hours(choices: Choices, found: Findings) -> Design:
-    """Shorten the run until it fits. That may also change its batch, and so its overhead."""
-    asked_s = choices.hours * 3600
-    design = _design(choices, found)
-    while asked_s and design.work.steps > 1:
-        overrun = _seconds(choices, found, design) / asked_s
-        if overrun <= _OVERRUN_MAX:
-            break
-        choices = replace(choices, hours=choices.hours / overrun)
-        design = _design(choices, found)
-    return design
+def _time_alone(design: Design, choices: Choices, found: Findings) -> tuple[float, str]:
+    """Return one machine's seconds, and its description.
 
-
-def _seconds(choices: Choices, found: Findings, design: Design) -> float:
+    `plan_for` rounds differently, which would change the run IDs that `--hours` gives.
+    """
     compute = choices.compute(found.cores)
     overhead_s = compute.overhead_s(
         layers=design.layers, trained_parameters=design.trained_parameters
     )
     work = design.work
-    return work.seconds * compute.slowdown(width=design.width) + work.steps * overhead_s
+    seconds = work.seconds * compute.slowdown(width=design.width) + work.steps * overhead_s
+    where = "one such machine" if choices.tflops else "this machine"
+    return seconds, f"{where}; see `murmura plan` for more nodes"
+
+
+def _pipeline_time(draft: Draft, choices: Choices, found: Findings) -> tuple[float, str]:
+    """Return a pipeline's seconds with its transfers, and a description of its machines."""
+    hardware = Hardware(choices.compute(found.cores), choices.upload)
+    if choices.upload:
+        draft = with_activations(draft, choices, found, say=lambda line: None)
+    run = draft.run()
+    nodes = choices.member_count(run)
+    seconds = plan_for(run, hardware, nodes).seconds
+    return seconds, f"{nodes} {hardware.compute.name} with {hardware.link}"
 
 
 def _design(choices: Choices, found: Findings) -> Design:
@@ -96,14 +122,10 @@ def _design(choices: Choices, found: Findings) -> Design:
     return fine_tuning.design(choices, found, found.model)
 
 
-def _length_keys(choices: Choices, found: Findings, design: Design) -> Table:
-    work = design.work
+def _length_keys(choices: Choices, found: Findings, work: Work, takes: str = "") -> Table:
     if choices.own_data:  # it differs in size, so each member counts steps
         return {"batch": work.batch, "steps": work.steps}
     unit, count = choices.length.stated(work.tokens, per_pass=found.data.tokens)
-    where = "one such machine" if choices.tflops else "this machine"
-    seconds = _seconds(choices, found, design)
-    takes = f"about {duration(seconds)} on {where}; see `murmura plan` for more nodes"
     return {
         "batch": Commented(work.batch, "sequences per step, shared by all nodes"),
         unit: Commented(count, takes),

@@ -18,7 +18,6 @@ from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.traits import Feature, modes_with
 from murmura.swarm.models.cut import Cut, even_layers, layers_for_memory, layers_for_speed
 from murmura.swarm.pipeline.planning.forecast import forecast_of
-from murmura.swarm.planning.tables import Commented
 
 if TYPE_CHECKING:
     from murmura.node.commands.create.model_folder import ModelFolder
@@ -34,9 +33,8 @@ def fitted_draft(
 
     def draft_of(setup: Setup) -> Draft:
         tried = setup.applied_to(choices)
-        draft = draft_run(tried, replace(found, model=model.spec_for(tried, found.data.context)))
-        layers = Commented(setup.layers or None, "in each stage")
-        return draft.with_keys(tried.run_mode, {"layers": layers})
+        spec = model.spec_for(tried, found.data.context)
+        return draft_run(tried, replace(found, model=spec), setup.layers)
 
     fitter = Fitter(
         run_of=lambda setup: draft_of(setup).run(),

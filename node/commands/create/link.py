@@ -33,7 +33,6 @@ def adapted_to_link(
     if choices.stages > 1:
         if choices.upload:
             draft = with_activations(draft, choices, found, say)
-        draft = _with_pipeline_time(draft, choices, found)
         for line in _copies_advice(draft.run(), choices, found):
             say(line)
     elif choices.upload and choices.run_mode == "gossip":
@@ -124,18 +123,6 @@ def with_activations(
         f" {plans[bits].utilization:.0%} of the time, limited by {plans[bits].limit}"
     )
     return drafts[bits]
-
-
-def _with_pipeline_time(draft: Draft, choices: Choices, found: Findings) -> Draft:
-    """State the run's time with its transfers, which may take far longer than its computation."""
-    run = draft.run()
-    hardware = Hardware(choices.compute(found.cores), choices.upload)
-    nodes = choices.member_count(run)
-    seconds = plan_for(run, hardware, nodes).seconds
-    takes = f"about {duration(seconds)} on {nodes} {hardware.compute.name} with {hardware.link}"
-    training = draft.values()["training"]
-    units = training.keys() & {"tokens", "passes"}
-    return draft.with_keys("training", {unit: Commented(training[unit], takes) for unit in units})
 
 
 def _copies_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[str]:

@@ -100,3 +100,10 @@ def test_the_run_file_states_the_time_that_plan_forecasts():
     draft = adapted_to_link(draft_run(given, FOUND), given, FOUND, print)
     plan = plan_for(draft.run(), given.hardware(FOUND.cores), 3)
     assert f"# about {duration(plan.seconds)} on 3 machines" in draft.text()
+
+
+@pytest.mark.parametrize("mbit", [0, 1, 1000])
+def test_a_pipeline_fits_in_its_hours_with_its_transfers(mbit):
+    given = choices(upload=mbit * 1e6 / 8, tflops=(30,), hours=10)
+    run = adapted_to_link(draft_run(given, FOUND), given, FOUND, print).run()
+    assert 9 < plan_for(run, given.hardware(FOUND.cores), 3).seconds / 3600 <= 10.1
