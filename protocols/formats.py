@@ -8,7 +8,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from murmura.protocols import schema
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.untrusted import decoder_of
+from murmura.protocols.untrusted import Tagged, decoder_of
 
 T = TypeVar("T")
 KindT = TypeVar("KindT")
@@ -46,6 +46,11 @@ class Format(Generic[T]):
 def plain(shape: type[T], encode: Callable[[T], Any] = schema.encode) -> Format[T]:
     """Return the format of one dataclass: a map of its fields."""
     return Format(decoder_of(shape), encode)
+
+
+def tagged(family: Tagged[T]) -> Format[T]:
+    """Return the format of a family of dataclasses."""
+    return Format(family.decode_untrusted, family.encode)
 
 
 def flag(when_set: Any, otherwise: Any) -> Format[bool]:

@@ -103,6 +103,10 @@ class PresenceTable:
         return sum(its.is_present for its in self._peers.values())
 
     @property
+    def is_alone(self) -> bool:
+        return all(its.disconnected_s is not None for its in self._peers.values())
+
+    @property
     def others_left(self) -> bool:
         """Whether there were other members, and all of them have left for good."""
         members = [its for its in self._peers.values() if its.is_member]

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Annotated, Final, Literal, TypeAlias
 
 from murmura.protocols.collective.settings import FRAGMENTS_MAX
+from murmura.protocols.formats import tagged
 from murmura.protocols.schema import Natural, Range, Size
 from murmura.protocols.untrusted import Tagged
 
@@ -96,5 +97,6 @@ _TAGS: Final[dict[str, type[Message]]] = {
     "joining": Joining,
 }
 _CODEC: Final = Tagged[Message]("collective message", _TAGS)
+MESSAGES: Final = tagged(_CODEC)
 encode_message = _CODEC.encode
 decode_message_untrusted = _CODEC.decode_untrusted

@@ -18,6 +18,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgpack
 
+from murmura.protocols.formats import tagged
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.schema import Natural, Range, Size
 from murmura.protocols.untrusted import Tagged
@@ -183,6 +184,7 @@ _TAGS: Final[dict[str, type[Message]]] = {
     "report": Report,
 }
 _CODEC: Final = Tagged[Message]("gossip message", _TAGS)
+MESSAGES: Final = tagged(_CODEC)
 encode_message = _CODEC.encode
 decode_message_untrusted = _CODEC.decode_untrusted
 

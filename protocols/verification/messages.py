@@ -22,6 +22,7 @@ import msgpack
 
 from murmura.protocols.averaging.calls import ChunkIndex
 from murmura.protocols.averaging.messages import MEMBERS_MAX, Attempt, MemberIndex
+from murmura.protocols.formats import tagged
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import Natural, Size, encode
 from murmura.protocols.untrusted import Tagged
@@ -137,5 +138,6 @@ _TAGS: Final[dict[str, type[Message]]] = {
     "verdict": Verdict,
 }
 _CODEC: Final = Tagged[Message]("verification message", _TAGS)
+MESSAGES: Final = tagged(_CODEC)
 encode_message = _CODEC.encode
 decode_message_untrusted = _CODEC.decode_untrusted

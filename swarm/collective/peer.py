@@ -59,7 +59,9 @@ _COUNTED: Final = (COLLECTIVE_SERVICE, AVERAGING_SERVICE, VOTES_SERVICE, LINEAGE
 class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEffect]):
     """Feeds events to the workload's core, and executes the core's effects."""
 
-    RPC = COLLECTIVE
+    SERVICE = COLLECTIVE.name
+    encode = staticmethod(COLLECTIVE.request.encode)
+    decode_untrusted = staticmethod(COLLECTIVE.request.decode_untrusted)
     core: Collective[Planning]
     _hooks: CollectiveHooks
 

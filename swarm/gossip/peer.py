@@ -20,7 +20,6 @@ from torch import Tensor
 
 from murmura.protocols.core import Blame, Left, LookForContacts, Send, Trained
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.formats import Format
 from murmura.protocols.gossip.catching_up import LEAD_MIN
 from murmura.protocols.gossip.events import (
     AdoptModel,
@@ -51,6 +50,7 @@ from murmura.protocols.gossip.events import (
 from murmura.protocols.gossip.gossip import Gossip
 from murmura.protocols.gossip.joining import offer_wait_s
 from murmura.protocols.gossip.messages import (
+    MESSAGES,
     Difference,
     Leaving,
     Message,
@@ -59,8 +59,6 @@ from murmura.protocols.gossip.messages import (
     Push,
     ReferenceWanted,
     Report,
-    decode_message_untrusted,
-    encode_message,
     signed_bytes,
 )
 from murmura.protocols.ids import PeerID
@@ -91,8 +89,7 @@ from murmura.swarm.whole_model.peer import Hooks, RunBatch, WholeModelPeer
 log = logging.getLogger(__name__)
 
 GOSSIP_SERVICE: Final = "gossip"
-_MESSAGES: Final = Format(decode_message_untrusted, encode_message)
-GOSSIP: Final = Rpc(GOSSIP_SERVICE, _MESSAGES, _MESSAGES)
+GOSSIP: Final = Rpc(GOSSIP_SERVICE, MESSAGES, MESSAGES)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -111,7 +108,9 @@ class GossipHooks(Hooks):
 class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
     """I/O shell of `protocols.gossip.gossip`. See `Gossip` for the arguments that they share."""
 
-    RPC = GOSSIP
+    SERVICE = GOSSIP.name
+    encode = staticmethod(GOSSIP.request.encode)
+    decode_untrusted = staticmethod(GOSSIP.request.decode_untrusted)
     core: Gossip
     _hooks: GossipHooks
 

@@ -203,8 +203,7 @@ class GenerationClient:
             software = status.software or ""
         if not can_evaluate(software):
             raise CallError(peer, "bad-request", "evaluation needs version 0.4.0 or later")
-        if software:
-            self._evaluators.add(peer)
+        self._evaluators.add(peer)
 
 
 class _Session:

@@ -25,7 +25,7 @@ from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.run import StartSpec, start_digest
 from murmura.protocols.state_calls import STATE_SERVICE
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming
+from murmura.swarm.calls import Answer, Caller, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.module import STEP
@@ -224,11 +224,8 @@ class InitialState:
 
     async def _ask_members(self) -> dict[PeerID, StartReply]:
         """Query all members in parallel, and look for the right file list among their files and ours."""
-        replies: dict[PeerID, StartReply] = {}
         members = list(self.members())
-        async with trio.open_nursery() as nursery:
-            for peer in members:
-                nursery.start_soon(self._ask, peer, replies)
+        replies = await START.ask_all(self._caller, members, None)
         if self._files is None:
             claims = [
                 {f.part: f.sha256 for f in reply.files}
@@ -239,12 +236,6 @@ class InitialState:
             # In a thread: a few Byzantine peers with a thousand files each make this take seconds.
             self._files = await trio.to_thread.run_sync(find_list, self._start, own, claims)
         return {peer: replies[peer] for peer in members if peer in replies}
-
-    async def _ask(self, peer: PeerID, replies: dict[PeerID, StartReply]) -> None:
-        try:
-            replies[peer] = await START.ask(self._caller, peer, None)
-        except CALL_FAILURES as error:
-            log.info("checkpoint query failed: peer=%s reason=%s", peer, error)
 
     async def _fetch_from(
         self, peer: PeerID, reply: StartReply, specs: Mapping[str, TensorSpec], part: str | None

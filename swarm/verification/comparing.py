@@ -11,17 +11,16 @@ from typing import Final
 
 from torch import Tensor
 
-from murmura.protocols.formats import NIL, Format
+from murmura.protocols.formats import NIL
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.audit import KEPT_MAX
 from murmura.protocols.verification.events import Check
 from murmura.protocols.verification.events import Outcome as Outcome
 from murmura.protocols.verification.messages import (
+    MESSAGES,
     ChunkWanted,
     Committed,
-    decode_message_untrusted,
-    encode_message,
 )
 from murmura.swarm.calls import CALL_FAILURES, Caller, WireTensor
 from murmura.swarm.calls.rpc import Rpc
@@ -32,9 +31,8 @@ from murmura.swarm.verification.kept import DOUBT, STEPS_WITHIN, SUM_TOLERANCE, 
 log = logging.getLogger(__name__)
 
 VERIFICATION_SERVICE: Final = "verification"
-_MESSAGES: Final = Format(decode_message_untrusted, encode_message)
-VERIFICATION: Final = Rpc(VERIFICATION_SERVICE, _MESSAGES, NIL, timeout_s=30.0)
-COMMITMENT: Final = VERIFICATION.replying(_MESSAGES.only(Committed))
+VERIFICATION: Final = Rpc(VERIFICATION_SERVICE, MESSAGES, NIL, timeout_s=30.0)
+COMMITMENT: Final = VERIFICATION.replying(MESSAGES.only(Committed))
 
 
 @dataclass(slots=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Any, ClassVar, Generic, TypeAlias, TypeVar, assert_never
 
 import trio
@@ -57,24 +58,12 @@ class Hooks:
 class WholeModelPeer(Generic[EventT, EffectT]):
     """The shell of a core. `run_batch` runs a training step; by default on the compute thread."""
 
-    RPC: ClassVar[Rpc[Any, Any]]
-    """The service that carries the mode's messages. It replaces the next three attributes."""
     SERVICE: ClassVar[str]
+    """The service that carries the mode's messages."""
     encode: Callable[[Any], Any]
     decode_untrusted: Callable[[Any], Any]
     core: Core[EventT, EffectT]
     divergence: Divergence
-
-    def __init_subclass__(cls) -> None:
-        """Derive `RPC` from the attributes of earlier releases, or those from it."""
-        super().__init_subclass__()
-        if "RPC" in vars(cls):
-            cls.SERVICE = cls.RPC.name
-            cls.encode = staticmethod(cls.RPC.request.encode)
-            cls.decode_untrusted = staticmethod(cls.RPC.request.decode_untrusted)
-        elif "SERVICE" in vars(cls):
-            messages = Format(cls.decode_untrusted, cls.encode)
-            cls.RPC = Rpc(cls.SERVICE, messages, messages)
 
     def __init__(
         self,
@@ -94,6 +83,14 @@ class WholeModelPeer(Generic[EventT, EffectT]):
             handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s
         )
         self._nursery: trio.Nursery | None = None
+        self._questions: dict[tuple[object, float], Rpc[Any, Any]] = {}
+        """The variants of `_rpc`, by the types of the reply and the least rate."""
+
+    @cached_property
+    def _rpc(self) -> Rpc[Any, Any]:
+        """Built on first use, because a subclass may set its codec on the instance."""
+        messages = Format(self.decode_untrusted, self.encode)
+        return Rpc(self.SERVICE, messages, messages)
 
     # --- what a mode adds ---
 
@@ -147,7 +144,7 @@ class WholeModelPeer(Generic[EventT, EffectT]):
     def _perform_common(self, effect: CommonEffect) -> None:
         match effect:
             case Send(peer, message):
-                self.RPC.tell(self._caller, peer, message)
+                self._rpc.tell(self._caller, peer, message)
             case Blame(peer, reason):
                 self._context.guard.fault(peer, RemoteProtocolError(reason, peer))
             case LookForContacts():
@@ -186,7 +183,9 @@ class WholeModelPeer(Generic[EventT, EffectT]):
         rate_min: float = math.inf,
     ) -> MessageT:
         """Return a member's answer. Raises CALL_FAILURES."""
-        kinds = kind if isinstance(kind, tuple) else (kind,)
-        rpc = replace(self.RPC.replying(self.RPC.reply.only(*kinds)), rate_min=rate_min)
+        if (rpc := self._questions.get((kind, rate_min))) is None:
+            kinds = kind if isinstance(kind, tuple) else (kind,)
+            rpc = replace(self._rpc, reply=self._rpc.reply.only(*kinds), rate_min=rate_min)
+            self._questions[kind, rate_min] = rpc
         response = await rpc.exchange(self._caller, peer, message, tensors, timeout_s=deadline_s)
         return response.message

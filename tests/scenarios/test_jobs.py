@@ -33,3 +33,17 @@ def test_its_export_is_replaced_once_they_meet(mode, is_repeated):
         await world.until(lambda: not is_repeated or loner.exit_code == 0, 30)
 
     play(scenario)
+
+
+def test_a_path_with_a_final_slash_becomes_a_directory():
+    async def scenario(world):
+        paths = {name: world.node(name).files / "model" for name in "abc"}
+        files = [path / "model.safetensors" for path in paths.values()]
+        run = Run(world, KINDS["collective"].with_keys({"training.steps": 32}))
+        first, *_ = await run.start(**{name: f"--export {path}/" for name, path in paths.items()})
+        await world.until(lambda: all(file.exists() for file in files))
+        for _ in range(2):
+            await first.output(f"export {first.files}/copy/")
+        assert set(map(model_hash, files)) == {model_hash(first.files / "copy/model.safetensors")}
+
+    play(scenario)

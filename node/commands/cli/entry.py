@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextvars
 import difflib
 import importlib
 import json
@@ -147,6 +148,10 @@ def murmura() -> None:
 
 def run(arguments: Sequence[str], launcher: object = None) -> int:
     """Run one command line and return its exit code. For `launcher`, see `commands.run.Launcher`."""
+    return contextvars.copy_context().run(_run, arguments, launcher)  # commands set variables
+
+
+def _run(arguments: Sequence[str], launcher: object) -> int:
     try:
         result: Any = murmura.main(
             list(arguments), prog_name="murmura", standalone_mode=False, obj=launcher

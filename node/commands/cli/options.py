@@ -16,7 +16,6 @@ import click
 from murmura.node.commands.cli.chosen_node import ChosenNode
 from murmura.node.machine.host.hints import complete_hints
 from murmura.node.machine.host.node_user import node_user
-from murmura.node.machine.host.paths import Paths
 from murmura.protocols.ids import PeerID
 from murmura.protocols.shown import shown
 
@@ -170,22 +169,10 @@ def print_json(data: Any) -> None:
     click.echo(json.dumps(data, indent=2))
 
 
-def print_warnings(facts: dict[str, Any], paths: Paths | None = None) -> None:
+def print_warnings(facts: dict[str, Any]) -> None:
     """Remove the warnings from an export's facts, and print them on standard error."""
     for warning in facts.pop("warnings", ()):
-        print_note(warning if paths is None else for_named_run(warning, paths))
-
-
-def for_named_run(message: str, paths: Paths) -> str:
-    """Add the run that the command has named to the exports that a message suggests."""
-    if not paths.named_run:
-        return message
-    from murmura.node.stored.catalogue import handle_of
-
-    run = handle_of(paths, paths.named_run)
-    for command, words in (("export", run), ("checkpoints export", f"--run={run}")):
-        message = message.replace(f"`murmura {command} ", f"`murmura {command} {words} ")
-    return message
+        print_note(warning)
 
 
 def print_note(line: str) -> None:

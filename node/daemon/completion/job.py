@@ -19,7 +19,12 @@ from murmura.node.errors import ConfigError, NodeError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.logs import DISPLAY
 from murmura.node.modes import info_of
-from murmura.node.stored.exports.destination import check_destination, exported_run
+from murmura.node.stored.exports.destination import (
+    MODEL_FILE,
+    check_destination,
+    exported_run,
+    prepare_directory,
+)
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.run import RunSpec
 
@@ -38,6 +43,8 @@ class Job:
 
     export: Path | None = None
     """An absolute path."""
+    is_directory: bool = False
+    """`export` was typed with a final slash, which `check` resolves once the run is known."""
     exits: bool = False
     _is_done: bool = field(default=False, init=False)
     _failure: NodeError | None = field(default=None, init=False)
@@ -58,11 +65,18 @@ class Job:
                 f"in a {run.mode} run, only a node that trains can export",
                 "omit --export or --no-train",
             )
-        check_destination(self.export, run)
+        if self.is_directory and run:
+            self.export = prepare_directory(self.export, run)
+            self.is_directory = False
+        if not (self.is_directory and self.export.is_dir()):
+            check_destination(self.export, run)
 
     def keep_earlier_export(self, run: RunSpec) -> None:
         """A run that was queued after the export neither replaces it nor fails because of it."""
-        if self.export and exported_run(self.export) not in (None, run.run_id):
+        if self.export is None:
+            return
+        earlier = exported_run(self.export) or exported_run(self.export / MODEL_FILE)
+        if earlier not in (None, run.run_id):
             log.warning("%s keeps an earlier run's model; this run is not exported", self.export)
             self.export = None
 

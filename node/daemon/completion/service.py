@@ -28,7 +28,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.shown import counted, duration
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
-from murmura.swarm.calls.endpoints import SHORT, Endpoints
+from murmura.swarm.calls.endpoints import SHORT
 from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.public_rpcs import BRIEF, STATUS
 
@@ -48,21 +48,14 @@ class Completion:
     name = SERVICE
 
     def __init__(self, participation: Participation) -> None:
-        machine = self._machine = participation.machine
+        self._machine = participation.machine
         self._participation = participation
         self._is_collecting = False
         self._collected = ""
         """The hash of the model that was collected last."""
         self._reports: dict[PeerID, Report] = {}
         self._barriers = self._new_barriers()
-        self._endpoints = Endpoints(
-            machine.host,
-            participation.membership.run_id,
-            run_key=participation.membership.run_key,
-            guard=machine.guard,
-            rates=machine.rates,
-            limits=SHORT,
-        )
+        self._endpoints = participation.run_endpoints(SHORT)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         await self._endpoints.open(COMPLETION.serve(self._answer))

@@ -63,8 +63,7 @@ async def watch_health(participation: Participation) -> None:
             participation.health.observe(trio.current_time(), facts)
         problems = unhealthy_reasons(participation)
         if problems and not unhealthy:
-            text = "; ".join(problems).replace("services.joining.dialled", "`murmura status`")
-            log.warning("unhealthy: %s", text)
+            log.warning("unhealthy: %s; see `murmura status`", "; ".join(problems))
             machine.duplicate.look()
         elif unhealthy and not problems:
             log.info("healthy again", extra=DISPLAY)

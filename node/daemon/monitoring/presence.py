@@ -18,7 +18,7 @@ from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.presence import PROBLEM_MAX, SERVICE, PresenceTable, SelfReport, Update
 from murmura.protocols.shown import shown
 from murmura.swarm.calls import CALL_FAILURES, Incoming
-from murmura.swarm.calls.endpoints import SHORT, Endpoints
+from murmura.swarm.calls.endpoints import SHORT
 from murmura.swarm.calls.rpc import Rpc
 
 PRESENCE: Final = Rpc(SERVICE, plain(Update), EMPTY, timeout_s=20.0)
@@ -36,17 +36,10 @@ class Presence:
     name = SERVICE
 
     def __init__(self, participation: Participation) -> None:
-        machine = self._machine = participation.machine
+        self._machine = participation.machine
         self._participation = participation
         self.table = PresenceTable()
-        self._endpoints = Endpoints(
-            machine.host,
-            participation.membership.run_id,
-            run_key=participation.membership.run_key,
-            guard=machine.guard,
-            rates=machine.rates,
-            limits=SHORT,
-        )
+        self._endpoints = participation.run_endpoints(SHORT)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         machine = self._machine
@@ -109,6 +102,8 @@ class Presence:
         )
 
     def _send_updates(self, nursery: trio.Nursery) -> None:
+        if self.table.is_alone:
+            return
         for peer, update in self.table.take_updates(trio.current_time(), self.own_report()).items():
             nursery.start_soon(self._send, peer, update)
 

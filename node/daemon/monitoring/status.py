@@ -122,9 +122,9 @@ def unhealthy_reasons(participation: Participation) -> list[str]:
 def _peers_problem(machine: Machine) -> str | None:
     state = machine.lifecycle.snapshot.state
     if state is LifecycleState.ISOLATED:
-        return f"isolated: {_peers_text(machine)}; see services.joining.dialled"
+        return f"isolated: {_peers_text(machine)}"
     if state is LifecycleState.JOINING and machine.lifecycle.since_seconds > JOINING_IS_FINE_S:
-        return f"joining for {machine.lifecycle.since_seconds:.0f} s; see services.joining.dialled"
+        return f"joining for {machine.lifecycle.since_seconds:.0f} s"
     return None
 
 

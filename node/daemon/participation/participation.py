@@ -22,7 +22,7 @@ from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.contributions.report import Report
 from murmura.protocols.frames import Limits
 from murmura.protocols.health import Health
-from murmura.protocols.ids import PeerID
+from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.run import RunSpec
 from murmura.swarm.calls import Caller
 from murmura.swarm.calls.endpoints import Endpoints
@@ -93,9 +93,16 @@ class Participation:
         return self.machine.new_caller(self.run.phase_id, self.membership.run_key, limits)
 
     def phase_endpoints(self, limits: Limits) -> Endpoints:
+        return self._endpoints_in(self.run.phase_id, limits)
+
+    def run_endpoints(self, limits: Limits) -> Endpoints:
+        """Return endpoints that members reach in any phase of the run."""
+        return self._endpoints_in(self.membership.run_id, limits)
+
+    def _endpoints_in(self, scope: RunID, limits: Limits) -> Endpoints:
         return Endpoints(
             self.machine.host,
-            self.run.phase_id,
+            scope,
             run_key=self.membership.run_key,
             guard=self.machine.guard,
             rates=self.machine.rates,

@@ -1,4 +1,4 @@
-"""Make the commands that a message suggests address the same node as the user's own command."""
+"""Make the commands that a message suggests address the same node and run as the user's own command."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import re
 import shlex
 import sys
 from collections.abc import Iterator, Sequence
+from contextvars import ContextVar
 from typing import Final
 
 from murmura.protocols.shown import shown
@@ -21,6 +22,10 @@ _FOR_OTHER_MACHINES: Final = re.compile(
 _NODE_FLAGS: Final = ("--state-dir", "--runtime-dir", "--config")
 _RUN_FLAGS: Final = ("--join", "--run")
 """An empty value ignores a stored setting, which would otherwise select another run."""
+_EXPORT: Final = re.compile(r"murmura (checkpoints )?export (?!RUN |.*--run\b)")
+
+EXPORTED_RUN: Final = ContextVar("exported_run", default="")
+"""The run that the current export command has named, as one shell word."""
 
 
 def complete_hints(message: str) -> str:
@@ -32,6 +37,9 @@ def complete_command(command: str) -> str:
     """Append the flags with which this process's command line has selected its node and run."""
     if _NEEDS_NO_NODE.match(command) or _FOR_OTHER_MACHINES.match(command):
         return command
+    if (run := EXPORTED_RUN.get()) and (export := _EXPORT.match(command)):
+        word = f"--run={run}" if export[1] else run
+        command = f"{export[0]}{word} {command[export.end() :]}"
     typed = dict(_flags(sys.argv[1:]))
     words = command.split()
     values = {flag: shlex.quote(shown(typed[flag])) for flag in _NODE_FLAGS if typed.get(flag)}

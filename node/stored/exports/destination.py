@@ -17,6 +17,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.run.traits import Feature
 from murmura.swarm.model_files.folder import ABOUT, is_gguf, is_library
 
+MODEL_FILE: Final = "model.safetensors"
 _HEADER_BYTES_MAX: Final = 16 << 20
 _GGUF_RUN: Final = re.compile(rb"murmura\.run_id.{12}([0-9a-f]{64})", re.DOTALL)
 """The key is followed by its value's type and length."""
@@ -52,6 +53,21 @@ def fingerprint(path: Path) -> str:
     except OSError:
         return ""
     return hashlib.sha256(json.dumps(facts).encode()).hexdigest()
+
+
+def prepare_directory(path: Path, run: RunSpec) -> Path:
+    """Return where to export for a path that was typed with a final slash. Raises NodeError.
+
+    A model that is one file goes inside the directory, which is created. An existing file keeps its
+    place, because earlier releases ignored the slash.
+    """
+    if run.model.directory or is_gguf(path) or path.is_file():
+        return path
+    try:
+        path.mkdir(exist_ok=True)
+    except OSError as error:
+        raise file_error(error, f"cannot create {path}", "choose another path") from error
+    return path / MODEL_FILE
 
 
 def check_destination(path: Path, run: RunSpec | None) -> None:

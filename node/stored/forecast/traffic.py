@@ -61,8 +61,10 @@ def _on_standby(run: RunSpec, hardware: Hardware, nodes: int, alone_s: float) ->
         f"little if, as forecast with {hardware.link}, one machine trains while the others are"
         f" on standby; up to {bound} if they share the work"
     )
+    if hardware.stated_upload_bytes_s:
+        return text
     fast = estimate(run, replace(hardware, stated_upload_bytes_s=_FAST_BYTES_PER_S), nodes)
-    if fast.sent_bytes_per_second and not hardware.stated_upload_bytes_s:
+    if fast.sent_bytes_per_second:
         text += f"; roughly {_rough_size(_run_bytes(fast))} for the run at 1 Gbit/s"
     return text
 

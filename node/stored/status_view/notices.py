@@ -22,9 +22,8 @@ class Notice:
 
 
 def problems_of(report: Status) -> list[str]:
-    """Return each problem as one line, without pointers to JSON keys."""
-    lines = (" ".join(reason.split()) for reason in report["unhealthy_reasons"])
-    return [line.removesuffix("; see services.joining.dialled") for line in lines]
+    """Return each problem as one line."""
+    return [" ".join(reason.split()) for reason in report["unhealthy_reasons"]]
 
 
 def notices_of(report: Status, members: Members) -> Iterator[Notice]:

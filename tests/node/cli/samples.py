@@ -15,7 +15,7 @@ STATUS: dict[str, Any] = {
     "schema_version": 1,
     "time": "2026-08-23T10:15:02.113Z",
     "healthy": False,
-    "unhealthy_reasons": ["isolated: no peer for 31 s; see services.joining.dialled"],
+    "unhealthy_reasons": ["isolated: no peer for 31 s"],
     "node": {
         "peer_id": PEER,
         "name": "attic",

@@ -107,7 +107,7 @@ def test_a_node_that_runs_here_is_asked_and_its_own_port_is_no_problem(
         examine(load({"state_dir": str(tmp_path / "n"), "listen": LISTEN}, environ={"HOME": "/x"}))
     )
     problems = {(item.name, item.detail) for item in found if not item.ok}
-    assert ("daemon", "isolated: no peer for 31 s; see services.joining.dialled") in problems
+    assert ("daemon", "isolated: no peer for 31 s") in problems
     assert ("clock", "-70.0 s relative to peers") in problems
     assert not any(item.name.startswith("listen") for item in found)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -22,9 +21,9 @@ from murmura.node.commands.cli.render import start_table
 from murmura.node.commands.results.stored_export import export_abandoned, export_runs
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.clock import unix_s
-from murmura.node.machine.host.hints import complete_hints
+from murmura.node.machine.host.hints import EXPORTED_RUN, complete_hints
 from murmura.node.modes import info_of
-from murmura.node.stored.catalogue import Entry, catalogue, choose
+from murmura.node.stored.catalogue import Entry, catalogue, choose, handle_of
 from murmura.node.stored.removal import reserved
 from murmura.node.stored.run import model_store
 from murmura.node.stored.run.disk import EARLIER, checkpoint_bytes, checkpoint_folders
@@ -250,6 +249,8 @@ def export_command(
             f"--best and --{'abandoned' if abandoned else 'step'} cannot be combined"
         )
     runs = _runs(node, run_id, folders)
+    if run_id and runs:
+        EXPORTED_RUN.set(handle_of(node.paths(), runs[0].run_id))
     options = ExportOptions(merge="original" if original else merged, dtype=dtype or "")
     left = {c.manifest.version for run in runs for c in run.abandoned}
     if abandoned:
@@ -261,7 +262,7 @@ def export_command(
         )
     else:
         facts = export_runs(path, runs, options, step=step, best=best)
-    print_warnings(facts, replace(node.paths(), named_run=runs[0].run_id) if run_id else None)
+    print_warnings(facts)
     if as_json:
         print_json({"schema_version": 1, **facts})
     else:

@@ -19,7 +19,6 @@ from murmura.node.commands.cli.commands.checkpoints import (
 )
 from murmura.node.commands.cli.options import (
     F,
-    for_named_run,
     json_option,
     node_options,
     print_json,
@@ -30,13 +29,15 @@ from murmura.node.commands.cli.options import (
 from murmura.node.commands.cli.render import start_table
 from murmura.node.commands.results.opening import export_result, open_result
 from murmura.node.errors import ControlError, NodeError
+from murmura.node.machine.host.hints import EXPORTED_RUN
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.catalogue import catalogue, handle_of
-from murmura.node.stored.exports.destination import exported_run
+from murmura.node.stored.exports.destination import exported_run, prepare_directory
 from murmura.node.stored.exports.hub import Repository
 from murmura.node.stored.exports.options import LESSER_MODEL
 from murmura.node.stored.run.last_run import addressed_run
 from murmura.node.stored.run.snapshot import snapshot_path
+from murmura.node.stored.runs import last_spec
 from murmura.protocols.shown import shown
 from murmura.swarm.export.result import Result
 from murmura.swarm.mode_info import Merge
@@ -52,6 +53,7 @@ def _arguments(function: F) -> F:
         pushes = params["push"] is not None
         if not (names or pushes):
             raise click.UsageError("Missing argument 'PATH'.")
+        params["is_directory"] = not pushes and names[-1].endswith("/")
         path = None if pushes else Path(names.pop())
         names += [] if run_name is None else [run_name]
         if len(names) > 1:
@@ -109,6 +111,7 @@ def _arguments(function: F) -> F:
 def command(
     *,
     path: Path | None,
+    is_directory: bool,
     push: str | None,
     public: bool,
     force: bool,
@@ -127,7 +130,8 @@ def command(
 ) -> None:
     """Write the trained model of RUN, or of the last run, to PATH.
 
-    Murmura's own models become one safetensors file. A Hugging Face model becomes a directory for
+    Murmura's own models become one safetensors file, which is PATH/model.safetensors if PATH ends
+    in a slash. A Hugging Face model becomes a directory for
     `from_pretrained`, and LoRA adapters become a directory for `peft`. If PATH ends in .gguf, a
     Llama or Qwen model becomes one file for llama.cpp, with any adapters merged, and a
     .Modelfile for ollama. Routed experts become a directory with the adapters and key of each.
@@ -155,22 +159,20 @@ def command(
     if public and push is None:
         raise click.UsageError("--public requires --push")
     settings = node.settings()
+    paths = settings.paths
+    if paths.named_run:
+        EXPORTED_RUN.set(handle_of(paths, paths.named_run))
     result = open_result(settings, print_note, folders)
-    try:
-        if path is None:
-            answer = _push(
-                result, options, Repository(str(push).strip(), public), settings.paths, force=force
-            )
-        else:
-            if not force:
-                _confirm_run(path, settings.paths)
-                _confirm_replacing(path, settings.paths)
-            answer = _export(result, path, options, force=force)
-    except NodeError as error:
-        error.reason = for_named_run(error.reason, settings.paths)
-        error.hint = for_named_run(error.hint, settings.paths)
-        raise
-    print_warnings(answer, settings.paths)
+    if path is None:
+        answer = _push(result, options, Repository(str(push).strip(), public), paths, force=force)
+    else:
+        if is_directory and (run := last_spec(paths)):
+            path = prepare_directory(path, run)
+        if not force:
+            _confirm_run(path, paths)
+            _confirm_replacing(path, paths)
+        answer = _export(result, path, options, force=force)
+    print_warnings(answer)
     start = answer.pop("start", None)
     if as_json:
         print_json(answer if start is None else answer | {"start": start})
@@ -204,7 +206,7 @@ def _push(
     with snapshot_path(paths) as scratch:
         path = scratch.with_name("model.safetensors")
         facts = _export(result, path, options, force=force)
-        print_warnings(facts, paths)
+        print_warnings(facts)
         message = f"Export step {facts['step']} of run {facts['run_id'][:8]}"
         url = repository.push(path if path.is_dir() else path.parent, message)
     return facts | {"path": None, "url": url}

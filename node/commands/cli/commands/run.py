@@ -324,7 +324,7 @@ def _checked(
     cls=GroupedOption,
     heading=_END,
     metavar="PATH",
-    type=click.Path(path_type=Path),
+    type=click.Path(),
     help="Write the final model to PATH, like `murmura export`. PATH is checked before training.",
 )
 @click.option(
@@ -370,7 +370,7 @@ def command(
     start_over: bool,
     text: str,
     yes: bool = False,
-    export: Path | None = None,
+    export: str | None = None,
     exit_when_done: bool = False,
     **flags: Any,
 ) -> None:
@@ -419,8 +419,9 @@ def command(
     is_file = is_file and not is_team_run(effective)
     effective, run = _checked(effective, is_file=is_file, start_over=start_over)
     job = None
-    if export or exit_when_done:
-        job = Job(export=export and export.expanduser().absolute(), exits=exit_when_done)
+    if export is not None or exit_when_done:
+        path = None if export is None else Path(export).expanduser().absolute()
+        job = Job(export=path, is_directory=(export or "").endswith("/"), exits=exit_when_done)
         if run and is_restart and is_team_run(effective):
             job.keep_earlier_export(run)
         job.check(effective.config, run)

@@ -55,6 +55,7 @@ from murmura.protocols.gossip.messages import ModelOffer
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
+from murmura.swarm.gossip.arithmetic import Moments
 from murmura.swarm.gossip.models import Models, Received
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import Task
@@ -108,6 +109,8 @@ class _Peer:
         self.exchanges = 0
         self.calls: dict[int, tuple[PeerID, int]] = {}
         """Handle of a received model -> (sender, call number)."""
+        self.measured: dict[tuple[int, int], Moments] = {}
+        """The moments of its last push, by sequence and part. All receivers would find the same."""
 
 
 class SimulatedSwarm:
@@ -278,6 +281,10 @@ class SimulatedSwarm:
     def _push(self, peer: _Peer, effect: PushModel) -> None:
         target = self._peers[effect.peer]
         sent = peer.models.open_part(effect.push.sequence, effect.push.part)
+        key = effect.push.sequence, effect.push.part
+        if key not in peer.measured:
+            peer.measured = {key: peer.models.measure(sent, effect.push.part)}
+        measured = peer.measured[key]
 
         def arrive() -> None:
             peer.models.close_part(effect.push.sequence)
@@ -286,7 +293,6 @@ class SimulatedSwarm:
                     self._feed(peer, PushFailed(self._now_s, effect.call))
                 return
             handle = next(self._handles)
-            measured = target.models.measure(sent, effect.push.part)
             target.models.received[handle] = Received(peer.name, sent, measured)
             target.calls[handle] = peer.name, effect.call
             self._feed(
