@@ -70,6 +70,18 @@ _NODE: Final = (
     ),
     _Figure("transport_restarts", ("network", "transport", "restarts"), "Restarts of p2pd.", True),
     _Figure(
+        "transport_memory_restarts",
+        ("network", "transport", "memory_restarts"),
+        "Restarts of p2pd at its memory limit.",
+        True,
+    ),
+    _Figure(
+        "transport_memory_bytes",
+        ("network", "transport", "memory_bytes"),
+        "Resident memory of p2pd.",
+        unit=Unit.BYTES,
+    ),
+    _Figure(
         "memory_bytes",
         ("resources", "memory_bytes"),
         "Resident memory, including child processes.",

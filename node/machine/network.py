@@ -23,6 +23,7 @@ from murmura.node.machine.p2pd.addresses import at_announced_ports, of_this_mach
 from murmura.node.machine.p2pd.dialling import Introduce
 from murmura.node.machine.p2pd.host import P2pdHost
 from murmura.node.machine.p2pd.kept_ports import KeptPorts
+from murmura.node.machine.p2pd.memory import transport_limit_bytes
 from murmura.node.machine.p2pd.process import P2pdOptions
 from murmura.node.machine.public_address import router_addresses
 from murmura.node.machine.rented import with_mapped_port
@@ -106,6 +107,7 @@ async def open_network(
         announce=config.announce,
         metrics_listen=_metrics_listen(config),
         nat_port_map=config.port_map,
+        memory_max_bytes=transport_limit_bytes(config),
     )
     async with P2pdHost.open(options, identity.peer_id) as p2pd:
         ports.keep(asked, p2pd.listen)
@@ -144,6 +146,9 @@ async def open_network(
                 "pid": p2pd.p2pd_pid,
                 "restarts": p2pd.restarts,
                 "streams_refused": p2pd.streams_refused,
+                "memory_bytes": p2pd.memory_bytes,
+                "memory_max_bytes": options.memory_max_bytes,
+                "memory_restarts": p2pd.memory_restarts,
             },
         )
 

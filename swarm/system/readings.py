@@ -25,6 +25,13 @@ def resident_bytes() -> int:
     return int(psutil.Process().memory_info().rss)
 
 
+def resident_bytes_of(pid: int) -> int:
+    """Return another process's resident memory; 0 if it has ended."""
+    with suppress(psutil.Error, OSError):
+        return int(psutil.Process(pid).memory_info().rss)
+    return 0
+
+
 def peak_resident_bytes() -> int:
     """Return this process's peak resident memory. On Linux, `getrusage` would include its parent's."""
     with suppress(OSError):

@@ -90,6 +90,7 @@ spec:
               cpu: "1"
               memory: 2Gi
             # No CPU limit: the request sets its share, and throttling this node would delay its peers.
+            # The node restarts its transport at a quarter of the memory limit, and at 1 GiB at most.
             limits:
               memory: 4Gi
           securityContext:

@@ -23,6 +23,7 @@ from murmura.node.machine.host.paths import Paths
 from murmura.node.machine.host.systemd import Supervisor
 from murmura.node.machine.p2pd.addresses import in_order_of_reach, of_this_machine, split_peer
 from murmura.node.machine.p2pd.host import P2pdHost
+from murmura.node.machine.p2pd.memory import transport_limit_bytes
 from murmura.node.machine.p2pd.process import P2pdOptions
 from murmura.node.machine.rented import with_mapped_port
 from murmura.protocols.addresses import is_open
@@ -60,6 +61,7 @@ async def _serve(config: NodeConfig, paths: Paths, identity: Identity) -> None:
         announce=config.announce or mapped,
         autonat=False,
         routes=False,
+        memory_max_bytes=transport_limit_bytes(config),
     )
     limit = config.upload_mbit_s
     rates = Rates(upload_bytes_per_s=None if limit is None else limit * 1e6 / 8)
@@ -110,7 +112,7 @@ async def _report(host: P2pdHost, services: RelayServices) -> None:
         counters = services.circuits.status()
         supervisor.status(
             f"peers: {len(await host.peers())}, circuits: {counters['circuits']},"
-            f" relayed: {size_text(counters['bytes'])}"
+            f" relayed: {size_text(counters['bytes'])}, transport restarts: {host.restarts}"
         )
         supervisor.alive()
         await trio.sleep(_HEARTBEAT_S)

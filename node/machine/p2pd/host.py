@@ -2,9 +2,10 @@
 
     async with P2pdHost.open(options, identity.peer_id) as host: ...
 
-If p2pd dies, it is restarted with the same identity and port. Handlers and subscriptions are
-re-registered, connected peers are redialled, and `on_restart` hooks run. Open streams are lost,
-and opening a new one waits for a bounded time. Higher layers see only a pause.
+If p2pd dies, hangs or exceeds its memory limit, it is restarted with the same identity and port.
+Handlers and subscriptions are re-registered, connected peers are redialled, and `on_restart` hooks
+run. Open streams are lost, and opening a new one waits for a bounded time. Higher layers see only
+a pause.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from murmura.node.machine.p2pd.client import ControlClient, P2pdGoneError, P2pdR
 from murmura.node.machine.p2pd.dialling import Dialler, Introduce
 from murmura.node.machine.p2pd.inbound import InboundStreams
 from murmura.node.machine.p2pd.known_peers import KnownPeers
+from murmura.node.machine.p2pd.memory import wait_until_above
 from murmura.node.machine.p2pd.overlay import overlay_addresses, overlay_interfaces
 from murmura.node.machine.p2pd.process import P2pdOptions, P2pdProcess, P2pdStartError, running_p2pd
 from murmura.node.machine.p2pd.pubsub import Inbox, listen_to_topic
@@ -50,6 +52,7 @@ from murmura.protocols.ports import (
     StreamClosedError,
     StreamHandler,
 )
+from murmura.swarm.system.readings import resident_bytes_of
 
 log = logging.getLogger(__name__)
 
@@ -107,6 +110,8 @@ class P2pdHost:
         self._restart_wanted = False
         """p2pd is being stopped in order to restart it with different options."""
         self.restarts = 0
+        self.memory_restarts = 0
+        """The restarts that the memory limit has caused."""
 
     @classmethod
     @asynccontextmanager
@@ -145,6 +150,10 @@ class P2pdHost:
             options.control_path.unlink(missing_ok=True)
         if failure is not None:
             raise failure
+
+    @property
+    def memory_bytes(self) -> int:
+        return resident_bytes_of(self._process.pid) if self._process else 0
 
     @property
     def peer_id(self) -> PeerID:
@@ -463,9 +472,21 @@ class P2pdHost:
             if self.restarts:
                 nursery.start_soon(self._restore)
             nursery.start_soon(self._refresh_regularly, process)
+            nursery.start_soon(self._limit_memory, process)
             code = await process.exited()
             nursery.cancel_scope.cancel()
         return code
+
+    async def _limit_memory(self, process: P2pdProcess) -> None:
+        limit_bytes = self._options.memory_max_bytes
+        used_bytes = await wait_until_above(process.pid, limit_bytes)
+        log.warning(
+            "p2pd exceeds --transport-memory-max-mb; ending it: used_mb=%d limit_mb=%d",
+            used_bytes >> 20,
+            limit_bytes >> 20,
+        )
+        self.memory_restarts += 1
+        process.kill()
 
     async def _restore(self) -> None:
         """After a restart, redial our peers and then notify p2pd's other clients."""

@@ -21,6 +21,7 @@ from murmura.node.machine.host.paths import make_private_dir
 from murmura.node.machine.p2pd.addresses import check_can_listen
 from murmura.node.machine.p2pd.binary import find_p2pd as find_p2pd
 from murmura.node.machine.p2pd.client import ControlClient, P2pdGoneError
+from murmura.node.machine.p2pd.memory import DEFAULT_BYTES_MAX, collector_environment
 from murmura.protocols.ids import PeerID
 from murmura.swarm.system.calls import SOCKET_PATH_BYTES_MAX
 from murmura.swarm.system.tether import tethered_group
@@ -63,6 +64,8 @@ class P2pdOptions:
     connections_low: int = 256
     connections_high: int = 512
     """Above this, p2pd closes the least useful connections down to the low watermark."""
+    memory_max_bytes: int = DEFAULT_BYTES_MAX
+    """Above this resident memory, p2pd is killed and restarted."""
     start_s_max: float = 60.0
     """An upper bound for loaded machines. Readiness is detected as soon as it occurs."""
 
@@ -192,6 +195,7 @@ async def running_p2pd(options: P2pdOptions, nursery: trio.Nursery) -> AsyncIter
 
 async def _spawn(options: P2pdOptions) -> trio.Process:
     environment = os.environ | {"GOLOG_LOG_LEVEL": "warn", "GOLOG_LOG_FMT": "json"}
+    environment |= collector_environment(options.memory_max_bytes)
     try:
         return await trio.lowlevel.open_process(
             [str(find_p2pd()), *_arguments(options)],

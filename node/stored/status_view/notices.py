@@ -10,6 +10,7 @@ from typing import Literal
 from murmura.node.stored.status_view.members import Members
 from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
 from murmura.protocols.reach import NO_WAY_IN
+from murmura.protocols.shown import counted
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +67,11 @@ def _warnings(report: Status) -> Iterator[str | None]:
         yield service_of(report, name).get("problem")
     if report["network"].get("no_way_in"):
         yield NO_WAY_IN
+    if restarts := report["network"].get("transport", {}).get("memory_restarts"):
+        yield (
+            f"the transport was restarted {counted(restarts, 'time')} at its memory limit;"
+            " `murmura run --transport-memory-max-mb MB` changes it"
+        )
 
 
 def _suspect(row: Section, members: Members) -> str:

@@ -36,7 +36,7 @@ def test_every_setting_can_come_from_the_environment() -> None:
     samples: dict[type, str] = {bool: "true", int: "1", float: "1.5", str: "x", tuple: ""}
     special = {"log_level": "debug", "log_format": "json", "memory_max_mb": "512"}
     special |= {"device": "cuda:1", "relay_token": "off", "public_ip": "203.0.113.7"}
-    special |= {"listen": "/ip4/127.0.0.1/tcp/0"}
+    special |= {"listen": "/ip4/127.0.0.1/tcp/0", "transport_memory_max_mb": "512"}
     special |= {"http_listen": "4002", "transport_metrics_listen": "127.0.0.1:4003"}
     special |= {"schedule_hours": "22:00-07:00", "notices": "gcp", "notices_address": "http://x"}
     for key in KEYS:

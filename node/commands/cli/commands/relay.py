@@ -25,6 +25,12 @@ from murmura.node.machine.host.paths import Paths
     help="Address for the token, instead of the detected ones. Repeatable.",
 )
 @click.option("--upload-mbit-s", type=float, metavar="N", help="Bandwidth limit in Mbit/s.")
+@click.option(
+    "--transport-memory-max-mb",
+    type=int,
+    metavar="MB",
+    help="Restart the transport if its memory use exceeds this.",
+)
 @node_options
 def command(*, node: ChosenNode, **flags: object) -> None:
     """Connect nodes that cannot reach each other, until Ctrl-C or SIGTERM.

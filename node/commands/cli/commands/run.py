@@ -78,6 +78,7 @@ _SETTINGS = {
         "float16": ("", "Train in float16 on a GPU such as a T4, V100 or RTX 20."),
         "compile": ("", "Use torch.compile after 15 minutes of training."),
         "memory_max_mb": ("MB", "Accept no new work while memory use exceeds this."),
+        "transport_memory_max_mb": ("MB", "Restart the transport if its memory use exceeds this."),
     },
     "Role": {
         "host": ("", "Host a stage of the model."),
