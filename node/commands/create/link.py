@@ -12,16 +12,19 @@ from murmura.node.commands.create.findings import Findings
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.forecast.plan import plan_for, scaling_of
+from murmura.protocols.pipeline.copies.rounds import AUDIT_MICROBATCHES, AUDIT_ROUNDS
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import duration
 from murmura.swarm.gossip.timing import Pace
+from murmura.swarm.pipeline.planning.forecast import forecast
 from murmura.swarm.planning.tables import Commented, Table
 
 _METHOD_MEMBERS: Final = 4
 """Unless members are stated. Another value would change the run that a command creates."""
 _PUSHES_MIN: Final = 8
 _BATCHES_MAX: Final = 1 << 20
+_STORED_BYTES: Final = 2
 _FOUR_BIT_GAIN_MIN: Final = 1.05
 """Four bits add noise to the gradient, so they must make a step at least this much faster."""
 
@@ -131,8 +134,21 @@ def _copies_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[
         yield "Copies: members keep copies of all stages, so the run survives the loss of any one machine"
         if found.has_weights and not run.model.published:
             yield "  If this machine is lost, its replacement needs the base model: keep a copy elsewhere"
+        yield _audit_cost(run, has_weights=found.has_weights)
     elif choices.members < 2 * choices.stages:
         yield _single_host_warning(choices.stages, max(choices.stages, choices.members))
+
+
+def _audit_cost(run: RunSpec, *, has_weights: bool) -> str:
+    pipeline = pipeline_of(run)
+    microbatches = min(AUDIT_MICROBATCHES, AUDIT_ROUNDS * pipeline.microbatches)
+    cost = f"about 1 in {microbatches} microbatches or fewer, on another member's CPU"
+    if has_weights and (stages := forecast(run)):
+        megabytes = max(1, _STORED_BYTES * max(stage.parameters for stage in stages) / 1e6)
+        cost += (
+            f", which downloads that stage's base weights (about {megabytes:,.0f} MB at 16 bits)"
+        )
+    return f"Audits: each stage is recomputed for {cost}; `pipeline.audits = false` turns this off"
 
 
 def _single_host_warning(stages: int, machines: int) -> str:

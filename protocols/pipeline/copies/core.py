@@ -274,6 +274,8 @@ class Copies:
         state = self._situation.state
         if state is None or not leads_to(self._situation.record, state.epoch, state.step):
             return False
+        if self._situation.step_max is not None and state.step > self._situation.step_max:
+            return False
         member = state.view.find(self._me)
         return member is not None and member.stage == self._situation.built
 

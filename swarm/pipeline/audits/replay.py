@@ -7,7 +7,6 @@ a failing GPU from accusing others. All functions block.
 
 from __future__ import annotations
 
-import gc
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -50,7 +49,9 @@ class StageReplay:
         inputs = [x]
         with torch.no_grad():
             for cut in self.groups[:-1]:
-                inputs.append(self._forward(self._load(cut), cut, inputs[-1], feedback))
+                module = self._load(cut)
+                inputs.append(self._forward(module, cut, inputs[-1], feedback))
+                _unload(module)
         samples: dict[str, Tensor] = {}
         output, gradient = self._differentiate(self.groups[-1], inputs.pop(), feedback, samples)
         for cut in reversed(self.groups[:-1]):
@@ -70,6 +71,7 @@ class StageReplay:
             if weight.requires_grad:
                 gradient = torch.zeros_like(weight) if weight.grad is None else weight.grad
                 samples[name] = sample_of(gradient).clone()
+        _unload(module)
         return None if cut.is_last else y.detach(), x.grad
 
     def _forward(self, module: StageModule, cut: Cut, x: Tensor, targets: Tensor) -> Tensor:
@@ -85,8 +87,6 @@ class StageReplay:
 
     @torch.no_grad()
     def _load(self, cut: Cut) -> StageModule:
-        if len(self.groups) > 1:
-            gc.collect()  # the modules of the previous group refer to each other
         module = model_kind(self.run.model).build_stage(cut, self.run.seed)
         module.sequence_weight = 1 / pipeline_of(self.run).sequences
         module.activation_budget = 0
@@ -96,3 +96,9 @@ class StageReplay:
             if weight.requires_grad:
                 weight.copy_(reader.read(f"{PARAMETERS}/{name}"))
         return module
+
+
+def _unload(module: StageModule) -> None:
+    """Free the weights now. The modules refer to each other, and a collection would stall all threads."""
+    for each in module.modules():
+        each._parameters.clear()
