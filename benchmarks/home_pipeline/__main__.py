@@ -29,6 +29,8 @@ AT_MOST: Final = {
     "copy_link_share": 0.1,
     "founder_download_share": 0.5,
 }
+AUDITS_AT_LEAST: Final = {"audits_completed": model.STAGES}
+AUDITS_AT_MOST: Final = {"audit_cost_points": 3}
 QUALITY_AT_LEAST: Final = {"gain_ratio_to_exact": 0.97}
 
 
@@ -37,6 +39,7 @@ QUALITY_AT_LEAST: Final = {"gain_ratio_to_exact": 0.97}
 @click.option(
     "--quality", "of_quality", is_flag=True, help="Compare 4 bits with exact activations instead."
 )
+@click.option("--audits", "of_audits", is_flag=True, help="Measure the cost of audits instead.")
 @click.option(
     "--data",
     type=click.Path(path_type=Path),
@@ -53,19 +56,32 @@ QUALITY_AT_LEAST: Final = {"gain_ratio_to_exact": 0.97}
     "--keep", type=click.Path(path_type=Path), help="A new directory for logs and checkpoints."
 )
 def main(
-    *, as_json: bool, of_quality: bool, data: Path | None, name: str, keep: Path | None
+    *,
+    as_json: bool,
+    of_quality: bool,
+    of_audits: bool,
+    data: Path | None,
+    name: str,
+    keep: Path | None,
 ) -> None:
     """Measure, print, and exit 1 if a figure misses its bound."""
     if of_quality != (data is not None):
         raise click.UsageError("--quality and --data DIR need each other")
+    if of_quality and of_audits:
+        raise click.UsageError("pass only one of --quality and --audits")
     started_s = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="murmura-") as temporary:  # sockets need a short path
         folder = (keep or Path(temporary)).absolute()
         folder.mkdir(exist_ok=True)
-        found = _measure(folder) if data is None else quality.measure(folder, data, name)
-    broken = (
-        outside(found, QUALITY_AT_LEAST, {}) if of_quality else outside(found, AT_LEAST, AT_MOST)
-    )
+        if data is not None:
+            found = quality.measure(folder, data, name)
+            broken = outside(found, QUALITY_AT_LEAST, {})
+        elif of_audits:
+            found = _prepare(folder) | scenarios.audit_cost(folder, steps=3)
+            broken = outside(found, AUDITS_AT_LEAST, AUDITS_AT_MOST)
+        else:
+            found = _prepare(folder) | _measure(folder)
+            broken = outside(found, AT_LEAST, AT_MOST)
     result = {key: round(v, 4) if isinstance(v, float) else v for key, v in found.items()}
     seconds = round(time.monotonic() - started_s)
     print(json.dumps(result | {"seconds": seconds, "ok": not broken, **processor()}))
@@ -74,17 +90,20 @@ def main(
     sys.exit(1 if broken else 0)
 
 
-def _measure(folder: Path) -> dict[str, Any]:
+def _prepare(folder: Path) -> dict[str, Any]:
+    """Write the inputs, and say what is emulated."""
     if problem := homes.missing():
         raise click.ClickException(f"the home links cannot be emulated: {problem}")
     model.write_inputs(folder)
+    return {"gpu": "emulated", "links": "emulated"}
+
+
+def _measure(folder: Path) -> dict[str, Any]:
     return {
         **scenarios.founder_leaves(folder / "small"),
         **download.measure(folder / "download"),
         **scenarios.equal_machines(folder, steps=4),
         **scenarios.unequal_machines(folder, steps=2),
-        "gpu": "emulated",
-        "links": "emulated",
     }
 
 

@@ -1,7 +1,8 @@
 """`python -m benchmarks.home_pipeline.emulated TFLOPS run ...`: a daemon with an emulated GPU.
 
 A stage's forward and backward passes are replaced by a sleep, and return noise. The codec, the
-optimizer step and everything else are the product's, on the CPU.
+optimizer step and everything else are the product's, on the CPU. An auditor loads and computes the
+thin layers, but its comparison always passes.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
+from unittest import mock
 
 import torch
 from torch import Tensor
@@ -19,6 +21,7 @@ from torch import Tensor
 from benchmarks.home_pipeline.model import stage_seconds
 from murmura.node.commands.cli import main
 from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.swarm.pipeline.audits import verdict
 from murmura.swarm.pipeline.stage.model import HostedStage, LossResult
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
 
@@ -59,6 +62,7 @@ def emulate(tflops: float) -> None:
     methods: tuple[Callable[..., Any], ...] = (forward, backward, loss, evaluate)
     for method in methods:
         setattr(HostedStage, method.__name__, method)
+    mock.patch.object(verdict, "deviation", lambda *_: 0.0).start()
 
 
 def _differentiate(stage: HostedStage, x: Tensor, *, count: bool) -> Tensor | None:

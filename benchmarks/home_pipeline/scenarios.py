@@ -33,9 +33,7 @@ def equal_machines(folder: Path, steps: int) -> dict[str, Any]:
     sent_bytes = last.wire_bytes - first.wire_bytes - sum(_copy_bytes(first, last))
     crossings = (last.step - first.step) * samples * CONTEXT * 2 * (STAGES - 1)
     return {
-        "utilization": samples
-        * model.stage_seconds(LAYERS, is_last=True, tflops=sum(_EQUAL))
-        / step_s,
+        "utilization": _utilization(run_file, first, last),
         "bytes_per_token": round(sent_bytes / crossings),
         "plan_error": abs(planned * step_s / samples - 1),
         **copy_figures(first, second, last),
@@ -43,6 +41,28 @@ def equal_machines(folder: Path, steps: int) -> dict[str, Any]:
         "activations": pipeline.activations,
         "microbatches": pipeline.microbatches,
         "layers": pipeline.layers,
+    }
+
+
+def _utilization(run_file: Path, first: Reading, last: Reading) -> float:
+    samples = (last.step - first.step) * read_run_file(run_file).training.batch
+    busy_s = samples * model.stage_seconds(LAYERS, is_last=True, tflops=sum(_EQUAL))
+    return busy_s / (last.at_s - first.at_s)
+
+
+def audit_cost(folder: Path, steps: int) -> dict[str, Any]:
+    """Train with and without audits. With small adapters, a round of copies and its audit take two steps."""
+    audited = model.write_run(folder, "audited", "--lora", "1")
+    unaudited = folder / "unaudited.toml"
+    unaudited.write_text(audited.read_text().replace("audits = true", "audits = false"))
+    found: dict[str, Any] = {}
+    for run_file in unaudited, audited:
+        with open_team(run_file, _EQUAL) as team:
+            first, *_, last = (team.next_step() for _ in range(steps + 1))
+        found[f"utilization_{run_file.stem}"] = _utilization(run_file, first, last)
+    return found | {
+        "audit_cost_points": 100 * (found["utilization_unaudited"] - found["utilization_audited"]),
+        "audits_completed": sum(status["audits_passed"] for status in last.sections),
     }
 
 

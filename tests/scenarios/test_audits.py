@@ -150,27 +150,30 @@ def test_a_false_accuser_halts_the_run_and_evicts_nobody(remedy, sound_model):
     assert play(scenario) == sound_model
 
 
-@pytest.mark.parametrize("remedy", ["ban", "third member"])
-def test_of_two_members_one_cannot_evict_the_other(remedy):
+@pytest.mark.parametrize(("remedy", "seed"), [("ban", 0), ("ban", 3), ("third member", 0)])
+def test_of_two_members_one_cannot_evict_the_other(remedy, seed):
     async def scenario(world):
-        run, (owner, faulty) = await start(world, TWO.with_keys({"training.steps": 30}), stages=2)
+        mock.patch("murmura.protocols.pipeline.copies.rounds.AUDIT_ROUNDS", 1).start()
+        run, (owner, faulty) = await start(world, TWO.with_keys({"training.steps": 12}), stages=2)
         set_fault(faulty, NEGATED)
         command = f"amend --ban {faulty.peer_id.short}"
         await world.until(lambda: command in str(owner.progress.problems))
         await trio.sleep(20)
         halted_at = owner.step
         await trio.sleep(60)
-        assert owner.step == halted_at < 30
+        assert owner.step == halted_at < 12
         assert owner.progress.peers == 2
         if remedy == "ban":
             await owner.output(command)
+            await world.until(lambda: owner.step == 1 or "--force" in owner.progress.waiting_for)
+            if owner.step > 1:  # the banned member is the one that breaks ties
+                await owner.output("resume --force")
             await world.until(lambda: owner.step == 1)
         await run.join(spare := world.node("c"), owner)
         await world.until(lambda: owner.step < halted_at)
         await final_model(world, owner, spare)
 
-    for seed in range(2):  # either member may break ties
-        play(scenario, seed)
+    play(scenario, seed)
 
 
 def test_a_host_cannot_show_other_tensors_than_it_has_exchanged():

@@ -124,6 +124,7 @@ class Audits:
         subjects = [job.subject for job in self.jobs]
         subjects += [each.finding.subject for each in self.accusations]
         steps = {self._chosen_step, self.step_max}
+        steps.update(each.finding.audited_step for each in self.accusations)
         steps.update((each.step for each in self.stages), (each.step for each in subjects))
         return frozenset(step for step in steps if step is not None)
 
@@ -199,8 +200,13 @@ class Audits:
             self._told.pop(peer, None)
         self._heard[peer] = now_s, report
         for finding in report.findings:
-            if self._is_known(finding.subject) and finding.audited_step <= finding.subject.step:
+            is_possible = (
+                finding.audited_step <= finding.subject.step or finding.outcome == "confirmed"
+            )
+            if is_possible and self._is_known(finding.subject):
                 self._note(peer, finding)
+                if peer == self.situation.leader and finding.outcome == "confirmed":
+                    self.disputes.align(finding)
 
     def _is_known(self, subject: Subject) -> bool:
         record = self.situation.record
@@ -219,7 +225,10 @@ class Audits:
             self._contradictions[subject.host] += subject not in self._results
             if self._contradictions[subject.host] < _CONTRADICTIONS:
                 outcome = "mismatch"
-        finding = Finding(subject, outcome, min(self.stages[subject.stage].step, subject.step))
+        # A member that has joined during the halt knows the audited step only from the accusation.
+        claimed = (a.finding.audited_step for a in self.accusations if a.finding.subject == subject)
+        audited_step = max(self.stages[subject.stage].step, min(claimed, default=0))
+        finding = Finding(subject, outcome, min(audited_step, subject.step))
         self._results[subject] = now_s, finding
         if subject.step in self.pinned:  # otherwise no member could confirm it
             self._note(self._me, finding)

@@ -10,7 +10,7 @@ A contradiction is never counted, because a trainer that relays tensors can caus
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Final
 
 from murmura.protocols.ids import PeerID
@@ -96,6 +96,15 @@ class Disputes:
                 claimed = min(each.finding.audited_step for each in about)
                 # Accusers cannot make this node give up a state that it knows to be audited.
                 self._suspend(now_unix_s, subject, max(claimed, stages[subject.stage].step))
+
+    def align(self, finding: Finding) -> None:
+        """Take the leader's word on the step to return to. Members that differed could not resume."""
+        self.suspensions = [
+            replace(each, audited_step=finding.audited_step)
+            if each.subject == finding.subject
+            else each
+            for each in self.suspensions
+        ]
 
     def open(self, record: Record) -> list[Statement]:
         """Return the accusations that halt the run."""

@@ -65,6 +65,15 @@ def test_accusers_cannot_take_the_run_behind_its_audited_step():
     assert core.step_max == 4
 
 
+def test_members_return_to_the_step_that_the_leader_names():
+    core = member(AuditState())
+    say(core, OTHER, "failed", audited_step=0)
+    say(core, LEADER, "confirmed")
+    say(core, OTHER, "confirmed", audited_step=6)
+    say(core, LEADER, "confirmed")
+    assert core.step_max == 4
+
+
 def test_a_host_cannot_dismiss_its_own_case():
     core = member()
     subject = Subject(0, 6, 2, OTHER)
