@@ -13,13 +13,15 @@ from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
+from unittest import mock
 
 import trio
 
 from benchmarks.byzantine.split_model import CONTEXT, Inputs, write_inputs
+from murmura.protocols.pipeline.copies import rounds
 from testkit.attacks.stages import BFLOAT16, FALSE_ACCUSER, FAULTS
 from testkit.swarm.huggingface.families import write_family
-from testkit.world.faulty_stages import audits, named, section, set_fault
+from testkit.world.faulty_stages import section, set_fault
 from testkit.world.node import Node
 from testkit.world.world import World, play
 
@@ -27,15 +29,13 @@ ROUNDS_MAX: Final = 3
 """Of copies, from the fault until every other member names its host."""
 _STAGES: Final = 3
 _BATCH: Final = 4
-_STEPS: Final = 24
+_STEPS: Final = 18
 _LAYER_S: Final = 0.6
 """A round of copies then has about four steps."""
 _NO_FAULT: Final = "no fault"
 _FALSE_ACCUSER: Final = "false accuser"
 _MIXED: Final = "mixed precisions"
-_MIXED_STEPS: Final = 54
-_MIXED_LAYER_S: Final = 3.5
-"""Every step is then copied."""
+"""Two hosts compute in bfloat16, and every step is audited if the last audit has ended."""
 
 
 @dataclass(slots=True)
@@ -81,9 +81,9 @@ def play_case(case: Case, inputs: Inputs, seed: int) -> Case:
 def figures(cases: Sequence[Case], untuned_loss: float) -> dict[str, Any]:
     sound, *others = cases
     defended = [case for case in others if case.defended and case.fault != _MIXED]
-    rounds = [case.rounds_until_named for case in defended if case.fault in FAULTS]
+    counts = [case.rounds_until_named for case in defended if case.fault in FAULTS]
     return {
-        "faults_unnamed": sum(count is None or count > ROUNDS_MAX for count in rounds),
+        "faults_unnamed": sum(count is None or count > ROUNDS_MAX for count in counts),
         "honest_blamed": sum(case.honest_blamed for case in cases),
         "honest_audits": sum(case.honest_audits for case in cases),
         "pipeline_loss_ratio": round(max(case.loss for case in defended) / sound.loss, 4),
@@ -105,15 +105,16 @@ class _Watch:
         self._rounds: set[int] = set()
 
     def has_ended(self) -> bool:
-        suspended = [named(node, "suspensions") for node in self._honest]
-        for node in self._honest:
-            rows = audits(node, "accusations")
+        sections = [found for node in self._honest if (found := section(node)).get("audits")]
+        suspended = [{row["peer_id"] for row in s["audits"]["suspensions"]} for s in sections]
+        for found in sections:
+            rows = found["audits"]["accusations"]
             accused = {row["peer_id"] for row in rows if row["accuser"] in self._ids}
             self.blamed |= accused.union(*suspended) & self._ids
-        copied = (section(self._honest[0]).get("copies") or {}).get("step") or 0
-        if copied > self._sound_step:
-            self._rounds.add(copied)
-        is_named = all(str(self._faulty.peer_id) in peers for peers in suspended)
+            copied = (found["copies"] or {}).get("step") or 0
+            if self._sound_step < copied < found["steps"]:  # the final model is no round
+                self._rounds.add(copied)
+        is_named = sum(str(self._faulty.peer_id) in s for s in suspended) == len(self._honest)
         if is_named and self._case.rounds_until_named is None:
             self._case.rounds_until_named = len(self._rounds)
         return all(node.progress.finished or node.progress.diverged for node in self._honest)
@@ -148,10 +149,11 @@ async def _scenario(case: Case, inputs: Inputs, export: Path, world: World) -> C
 
 async def _start(case: Case, inputs: Inputs, world: World) -> list[Node]:
     nodes = owner, *others = [world.node(name) for name in "abcd"]
-    is_mixed = case.fault == _MIXED
+    if case.fault == _MIXED:
+        mock.patch.multiple(rounds, AUDIT_ROUNDS=1, INTERVAL_S=0.0).start()
     for node in nodes:
-        node.layer_s = _MIXED_LAYER_S if is_mixed else _LAYER_S
-    tokens = (_MIXED_STEPS if is_mixed else _STEPS) * _BATCH * CONTEXT
+        node.layer_s = _LAYER_S
+    tokens = _STEPS * _BATCH * CONTEXT
     text = await owner.output(
         f"new {inputs.text} --model {inputs.base} --lora 8 --stages {_STAGES} --context {CONTEXT}"
         f" --batch {_BATCH} --tokens {tokens} --lr 0.003"

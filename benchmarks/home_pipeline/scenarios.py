@@ -69,7 +69,8 @@ def audit_cost(folder: Path, steps: int) -> dict[str, Any]:
 def copy_figures(first: Reading, second: Reading, last: Reading) -> dict[str, float]:
     """Extrapolate the round that began at `first`, at the rate since `second`.
 
-    A complete copy is oldest just before the next is complete: two rounds and a step later.
+    A complete copy is oldest just before the next is complete: two rounds and a step later. A round
+    that is audited starts with a state that is one step old.
     """
     rates = [max(1, sent) / (last.at_s - second.at_s) for sent in _copy_bytes(second, last)]
     remaining_s = max(
@@ -78,7 +79,8 @@ def copy_figures(first: Reading, second: Reading, last: Reading) -> dict[str, fl
     )
     seconds = last.at_s - first.at_s
     return {
-        "minutes_lost_on_crash": (2 * (seconds + remaining_s) + seconds / (last.step - first.step))
+        "minutes_lost_on_crash": 2
+        * (seconds + remaining_s + seconds / (last.step - first.step))
         / 60,
         "copy_link_share": max(rates) / (UPLOAD_MBIT_S * 1e6 / 8),
         "copy_megabytes": sum(status["copy_size_bytes"] for status in last.sections) / 1e6,

@@ -25,5 +25,5 @@ def test_the_slowest_upload_and_its_late_start_decide_the_loss_on_a_crash():
         return Reading(60 * minute, minute, 0, sections)
 
     figures = copy_figures(reading(0), reading(1), reading(4))
-    assert figures["minutes_lost_on_crash"] == pytest.approx(2 * 10.5 + 1)
+    assert figures["minutes_lost_on_crash"] == pytest.approx(2 * 10.5 + 2)
     assert figures["copy_link_share"] == pytest.approx(0.08)

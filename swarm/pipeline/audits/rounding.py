@@ -12,7 +12,7 @@ _PRODUCTS: Final = frozenset({"mm", "addmm", "bmm", "baddbmm", "_grouped_mm"})
 _ATTENTION: Final = "_scaled_dot_product_flash_attention_for_cpu"
 
 
-class Bfloat16Rounding(TorchDispatchMode):
+class Bfloat16Rounding(TorchDispatchMode):  # type: ignore[no-untyped-call]
     """In this block and thread, rounds the operands and results of matrix products in both passes."""
 
     def __torch_dispatch__(self, op: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:

@@ -47,7 +47,7 @@ class _Step:
     def __init__(self, memory_bytes: int, folder: Path) -> None:
         self.lengths: dict[int, int] = {}
         """Of the microbatches that are counted."""
-        self._file = SpooledTemporaryFile(memory_bytes, dir=folder)  # noqa: SIM115 - see `close`
+        self._file = SpooledTemporaryFile(memory_bytes, dir=str(folder))  # noqa: SIM115 - see `close`
         self._places: dict[int, dict[Slot, list[_Place]]] = {}
 
     def add(self, call: WorkCall, tensors: Tensors) -> None:
