@@ -481,7 +481,7 @@ class P2pdHost:
         limit_bytes = self._options.memory_max_bytes
         used_bytes = await wait_until_above(process.pid, limit_bytes)
         log.warning(
-            "p2pd exceeds --transport-memory-max-mb; ending it: used_mb=%d limit_mb=%d",
+            "p2pd exceeds transport_memory_max_mb; ending it: used_mb=%d limit_mb=%d",
             used_bytes >> 20,
             limit_bytes >> 20,
         )

@@ -13,7 +13,7 @@ def length_and_seconds(monkeypatch, *, cores, **choices):
     stated = []
     monkeypatch.setattr("murmura.node.commands.create.drafting.duration", stated.append)
     draft = draft_run(Choices(**choices), Findings(data=TEXT, cores=cores))
-    return draft.tables["training"]["tokens"].value, stated[0]
+    return draft.values()["training"]["tokens"], stated[0]
 
 
 def test_no_number_of_cores_makes_a_step_take_less_than_a_millisecond(monkeypatch):
