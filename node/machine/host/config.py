@@ -129,7 +129,7 @@ class NodeConfig:
     """Use torch.compile after 15 minutes of training. A CPU needs a C++ compiler for it."""
     memory_max_mb: Annotated[int, Range(256, 1 << 24)] | None = None
     """Above this, with its children, the node refuses new work. Unset: the container's limit."""
-    transport_memory_max_mb: Annotated[int, Range(64, 1 << 24)] | None = None
+    transport_memory_max_mb: Annotated[int, Range(128, 1 << 24)] | None = None
     """Above this, p2pd is restarted. Unset: a quarter of the node's memory, from 256 to 1024."""
     upload_mbit_s: Annotated[float, Range(0.1, 1e6)] | None = None
     """Unset is unlimited. In Mbit/s because that is what internet contracts state."""
