@@ -28,7 +28,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.validation import Validation
 from murmura.swarm.calls import Answer, Incoming, WireTensor
 from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.calls.rpc import Rpc
+from murmura.swarm.calls.rpc import Response, Rpc
 from murmura.swarm.driver import Driver
 from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import RunContext
@@ -187,5 +187,7 @@ class WholeModelPeer(Generic[EventT, EffectT]):
             kinds = kind if isinstance(kind, tuple) else (kind,)
             rpc = replace(self._rpc, reply=self._rpc.reply.only(*kinds), rate_min=rate_min)
             self._questions[kind, rate_min] = rpc
-        response = await rpc.exchange(self._caller, peer, message, tensors, timeout_s=deadline_s)
+        response: Response[MessageT] = await rpc.exchange(
+            self._caller, peer, message, tensors, timeout_s=deadline_s
+        )
         return response.message
