@@ -3,26 +3,25 @@
 from __future__ import annotations
 
 import logging
-import secrets
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 import trio
-from torch import Tensor
 
 from murmura.moe.huggingface.rows import Result, Rows
 from murmura.moe.layer_host import LayerHost
-from murmura.moe.network import BACKWARD, FORWARD, Answered
+from murmura.moe.layer_samples import LayerRequest, LayerResponse
+from murmura.moe.network import BACKWARD, FORWARD
 from murmura.moe.peer import ExpertPeer
 from murmura.moe.rpcs import LAYER
-from murmura.moe.spot_check import ROWS_CHECKED, SpotChecker
+from murmura.moe.samples import Samples, Source
+from murmura.moe.withholding import Withholding
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.dispatch import ELSEWHERE, Absent, kind_of
-from murmura.protocols.moe.layer_calls import SKIPPED, LayerCall, LayerReply
-from murmura.protocols.moe.messages import Output
+from murmura.protocols.moe.layer_calls import LayerCall, LayerReply
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.swarm.calls import CALL_FAILURES, CallError, Refusal, WireTensor
 from murmura.swarm.calls.rpc import Response
@@ -33,8 +32,6 @@ from murmura.swarm.resources import Resources
 log = logging.getLogger(__name__)
 
 _LOOK_S: Final = 1.0
-_CHECKED_WEIGHT_MIN: Final = 0.05
-"""Dividing an output by a smaller weight would magnify its rounding."""
 
 
 @dataclass(slots=True)
@@ -58,7 +55,8 @@ class LayerCalls:
     peer: ExpertPeer
     local: LayerHost
     resources: Resources
-    checker: SpotChecker
+    samples: Samples
+    withholding: Withholding
     suspect: Callable[[PeerID], None]
     """Has a host probed, and its experts adopted if it is down."""
     deadline_s: float
@@ -126,38 +124,21 @@ class LayerCalls:
             caller, exchange.host, exchange.call, wires, timeout_s=self.deadline_s
         )
         with caller.guard.blaming(exchange.host):
-            sample = await self.resources.codec.run_own(self._take_untrusted, exchange, answer)
-        for uid in self._uids(exchange):
-            self.checker.responded(uid, exchange.host)
-        if sample is not None:
-            self.checker.answered(*sample)
-
-    def _take_untrusted(
-        self, exchange: Exchange, answer: Response[LayerReply]
-    ) -> tuple[Answered, Tensor] | None:
-        """Store the result, and return a sample for spot checks. On the codec thread."""
+            exchange.result = await self.resources.codec.run_own(
+                self._result_untrusted, exchange, wires, answer
+            )
         exchange.versions = answer.message.versions
-        if len(exchange.versions) != len(exchange.call.experts):
-            raise RemoteProtocolError("a reply must have one version per expert")
-        exchange.result = self.local.codec.result_untrusted(answer.tensors, exchange.rows)
-        return None if exchange.call.backward else self._sample(exchange, exchange.result.values)
+        for uid in self._uids(exchange):
+            self.withholding.responded(uid, exchange.host)
 
-    def _sample(self, exchange: Exchange, y: Tensor) -> tuple[Answered, Tensor] | None:
-        """Return one expert's output and input, from rows that use no other expert of its host."""
-        rows = exchange.rows
-        used = rows.choices != SKIPPED
-        is_plain = (
-            used & (used.sum(dim=1, keepdim=True) == 1) & (rows.weights > _CHECKED_WEIGHT_MIN)
-        )
-        if not (candidates := rows.choices[is_plain].tolist()):
-            return None
-        expert = secrets.choice(candidates)
-        index, slots = (is_plain & (rows.choices == expert)).nonzero()[:ROWS_CHECKED].T
-        place = exchange.call.experts.index(expert)
-        output = Output(exchange.call.generations[place], exchange.versions[place])
-        unweighted = y[index] / rows.weights[index, slots, None]
-        answered = Answered(self._uids(exchange)[place], exchange.host, unweighted, output)
-        return answered, rows.x[index]
+    def _result_untrusted(
+        self, exchange: Exchange, wires: Sequence[WireTensor], answer: Response[LayerReply]
+    ) -> Result:
+        """On the codec thread."""
+        request = LayerRequest(exchange.call, exchange.rows, wires)
+        copies = zip(self._uids(exchange), exchange.call.generations, strict=True)
+        sources = [Source(uid, exchange.host, generation) for uid, generation in copies]
+        return LayerResponse(self.local.codec, request, answer).screened(self.samples, sources)
 
     def _failed(self, exchange: Exchange, error: Exception) -> None:
         why: Absent = "wrong" if isinstance(error, RemoteProtocolError) else "gone"
@@ -167,7 +148,7 @@ class LayerCalls:
         log.debug("layer call failed: peer=%s why=%s reason=%s", exchange.host, why, error)
         uids = self._uids(exchange)
         for uid in uids:
-            self.checker.absent(uid, exchange.host)
+            self.withholding.absent(uid, exchange.host)
         then = self.peer.dispatch.absent(exchange.host, why, trio.current_time())
         if then.suspect:
             self.suspect(exchange.host)

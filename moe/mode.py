@@ -20,6 +20,7 @@ from murmura.moe.disk import part_name, part_of
 from murmura.moe.exporting import Exporting
 from murmura.moe.forecast import expert_count, expert_parameters, trunk_parameters
 from murmura.moe.gathering import LiveExperts
+from murmura.moe.huggingface.rows import RowCodec
 from murmura.moe.info import MODE, checkpoint_parts
 from murmura.moe.layer_calls import LayerCalls
 from murmura.moe.layer_client import LayerClient
@@ -28,6 +29,7 @@ from murmura.moe.layer_trainer import LayerTrainer
 from murmura.moe.outcome import COMPLETE, FORCE_HINT, Outcome
 from murmura.moe.peer import ExpertPeer, PeerSettings
 from murmura.moe.placing import ExpertPlacing
+from murmura.moe.probes import ExpertProbe, LayerProbe, Prober
 from murmura.moe.result_store import FINAL_PART
 from murmura.moe.server import ROWS_MAX
 from murmura.moe.stored import HeldPart, Inventory, store_inventory
@@ -37,6 +39,7 @@ from murmura.moe.training import Trainer, TrunkSetup, TrunkTraining
 from murmura.protocols.founding import MODEL_HOLDER
 from murmura.protocols.frames import Limits, number_untrusted
 from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.checks.accusations import WITNESSES
 from murmura.protocols.moe.layer_calls import LAYER_LIMITS
 from murmura.protocols.moe.settings import MoeSpec, grids_of, sizes_of
 from murmura.protocols.moe.uid import ExpertUID
@@ -169,7 +172,11 @@ class MoeMode:
         peer.dispatch.is_relayed = self._context.is_relayed
         placing = self._placing = self._new_placing(resources, peer)
         self._state = StateService(
-            self._find_part, resources.compute, resources.codec, kept=self._find_kept
+            self._find_part,
+            resources.compute,
+            resources.codec,
+            kept=self._find_kept,
+            asked_max=WITNESSES,
         )
         trainer = self._trainer = self._new_trainer(resources, peer, placing)
         outcome = Outcome(
@@ -284,7 +291,13 @@ class MoeMode:
             initial=self._initial_expert,
             saves_memory=self._model.has_tokenizer,
             needs_all=self._model.has_tokenizer,
+            probe=self._new_probe(resources),
         )
+
+    def _new_probe(self, resources: Resources) -> Prober:
+        if self._model.has_tokenizer:
+            return LayerProbe(resources, RowCodec(self._spec, self._model.width))
+        return ExpertProbe(resources, self._model.width, self._run.model.dtype)
 
     def _new_trainer(
         self, resources: Resources, peer: ExpertPeer, placing: ExpertPlacing
@@ -299,7 +312,8 @@ class MoeMode:
             peer=peer,
             local=self._layer_host,
             resources=resources,
-            checker=placing.spot_checker,
+            samples=placing.spot_checker.samples,
+            withholding=placing.withholding,
             suspect=placing.suspect,
             deadline_s=self._run.deadlines.ceiling_s,
         )
@@ -467,7 +481,8 @@ class MoeMode:
         trains = self._trunk.gossip is not None
         hosted = len(self._peer.server.hosted) if self._peer is not None else 0
         trunk = self._trunk.progress()
-        losses = self._placing.losses.warnings if self._placing is not None else ()
+        placing = self._placing
+        of_experts = (*placing.losses.warnings, *placing.accusing.warnings()) if placing else ()
         progress = dataclasses.replace(
             trunk,
             in_run=self._peer is not None,
@@ -478,7 +493,7 @@ class MoeMode:
             and (
                 not self._context.options.train or self._returning_s > 0 or self._nodes_missing > 0
             ),
-            warnings=(*trunk.warnings, *losses),
+            warnings=(*trunk.warnings, *of_experts),
         )
         if self._outcome is None:
             return progress
@@ -561,6 +576,7 @@ class MoeMode:
         core = placing.core
         stats = [expert.stats for expert in peer.server.experts.values()]
         layers = self._trainer.layers if self._trainer and self._trunk.local.learner else ()
+        averaging = self._trunk.averaging_detail()
         return status | {
             **self._parameter_counts(len(peer.server.experts) + placing.snapshots.in_memory),
             "experts_alive": self._experts - self._unhosted,
@@ -587,7 +603,8 @@ class MoeMode:
             "staleness": round(statistics.fmean(s.staleness for s in stats), 2) if stats else None,
             "staleness_max": max((s.staleness_max for s in stats), default=None),
             "stale_refused": sum(s.stale_refused for s in stats),
-            **self._trunk.averaging_detail(),
+            **averaging,
+            "suspects": [*placing.accusing.suspects(), *averaging["suspects"]],
             "grid": list(self._spec.grid),
             "layers": [grid.layer for grid in self._grids],
             "members": host_rows(peer.dispatch, self._capacities, now_s),

@@ -19,6 +19,7 @@ from torch import Tensor
 
 from murmura.moe.bridge import Bridge
 from murmura.moe.rpcs import EXPERT
+from murmura.moe.samples import Samples, Source, expert_sample
 from murmura.moe.search import ExpertSearch
 from murmura.moe.server import ExpertServer, answer_rows_untrusted
 from murmura.protocols.errors import RemoteProtocolError
@@ -54,6 +55,10 @@ class Answered:
     y: Tensor
     """(R, *out_row)"""
     output: Output
+
+    @property
+    def source(self) -> Source:
+        return Source(self.uid, self.peer, self.output.epoch)
 
 
 @dataclass(slots=True)
@@ -124,6 +129,8 @@ class RemoteExperts:
         """Called with a remote expert's response and its input rows."""
         self.on_absent: Callable[[ExpertUID, PeerID], None] = lambda uid, peer: None
         """Called when a remote expert gives no usable output, whatever reason it states (maybe forever)."""
+        self.samples: Samples | None = None
+        """Set it to have remote responses sampled, and their gradients bounded."""
         self.asked = 0
         self.absent = 0
         """Number of failed forward and backward calls."""
@@ -147,22 +154,44 @@ class RemoteExperts:
         asks = [functools.partial(self._forward, uid, x, out_row) for uid, x in requests]
         found: Sequence[Answered | None] = self._bridge.call(_all, asks)
         return [
-            None if answered is None or not self._finite(answered.y, answered) else answered
-            for answered in found
+            answered if answered and self._admits_output(answered, x) else None
+            for answered, (_, x) in zip(found, requests, strict=True)
         ]
 
     def backward(
         self, requests: Sequence[tuple[Answered, Tensor, Tensor]]
     ) -> Sequence[Tensor | None]:
         asks = [functools.partial(self._backward, *request) for request in requests]
-        found: Sequence[Tensor | None] = self._bridge.call(_all, asks)
+        found: Sequence[tuple[int, Tensor] | None] = self._bridge.call(_all, asks)
         return [
-            None if grad is None or not self._finite(grad, request[0]) else grad
-            for grad, request in zip(found, requests, strict=True)
+            reply[1] if reply and self._admits_gradient(*request, *reply) else None
+            for reply, request in zip(found, requests, strict=True)
         ]
 
     def wrong(self, answered: Answered, reason: str) -> None:
         self._bridge.call(self._wrong, answered.peer, reason)
+
+    def _admits_output(self, answered: Answered, x: Tensor) -> bool:
+        if not self._finite(answered.y, answered):
+            return False
+        if self.samples is not None and answered.peer != self._me:
+            self.samples.note_output(answered.uid, x=x, y=answered.y)
+            is_wanted = self.samples.wants(answered.source, is_backward=False)
+            if is_wanted and (sample := expert_sample(answered.output.version, x, answered.y)):
+                self.samples.add(answered.source, sample)
+        return True
+
+    def _admits_gradient(
+        self, answered: Answered, x: Tensor, grad_y: Tensor, version: int, grad_x: Tensor
+    ) -> bool:
+        if not self._finite(grad_x, answered):
+            return False
+        if self.samples is None or answered.peer == self._me:
+            return True
+        is_wanted = self.samples.wants(answered.source, is_backward=True)
+        if is_wanted and (sample := expert_sample(version, x, grad_x, grad_y)):
+            self.samples.add(answered.source, sample)
+        return self.samples.admits_gradient(answered.source, sent=grad_y, returned=grad_x)
 
     def _finite(self, tensor: Tensor, answered: Answered) -> bool:
         if bool(torch.isfinite(tensor).all()):
@@ -243,7 +272,10 @@ class RemoteExperts:
             self.on_answer(answered, x)
         return answered
 
-    async def _backward(self, answered: Answered, x: Tensor, grad_y: Tensor) -> Tensor | None:
+    async def _backward(
+        self, answered: Answered, x: Tensor, grad_y: Tensor
+    ) -> tuple[int, Tensor] | None:
+        """Return the expert's version after its step, and the gradient of x."""
         uid = answered.uid
         output = answered.output
         if self._search.view.overtaken(uid, output.epoch, trio.current_time()):
@@ -269,7 +301,7 @@ class RemoteExperts:
         if answer is None or not isinstance(answer[0], Stepped):
             return None
         self.versions.note(str(uid), output.epoch, answer[0].version)
-        return answer[1]
+        return answer[0].version, answer[1]
 
     async def _ask_here(self, here: Callable[[], Any]) -> tuple[Message, Tensor] | None:
         """Ask this node's own expert."""

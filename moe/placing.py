@@ -14,14 +14,18 @@ from typing import Any, Final, assert_never
 import trio
 from torch import Tensor
 
+from murmura.moe.accusing import Accusing
 from murmura.moe.disk import ExpertDisk, part_kept, part_name, part_of, snapshot_name
 from murmura.moe.losses import Losses
 from murmura.moe.peer import ExpertPeer
+from murmura.moe.probes import ExpertProbe, Prober
 from murmura.moe.replicating import ReplicaPlacing
-from murmura.moe.rpcs import PLACEMENT
+from murmura.moe.rpcs import ACCUSE, PLACEMENT
+from murmura.moe.samples import Source
 from murmura.moe.server import Expert, build_expert
 from murmura.moe.snapshots import ExpertSnapshots
 from murmura.moe.spot_check import SpotChecker
+from murmura.moe.withholding import Withholding
 from murmura.protocols.core import DrainWanted
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
@@ -35,6 +39,7 @@ from murmura.protocols.moe.events import (
     Drop,
     Effect,
     Event,
+    Excluded,
     FindSnapshots,
     FoundFalse,
     GivenUp,
@@ -140,6 +145,7 @@ class ExpertPlacing:
       initial: Returns an expert's starting state (None: initial weights). May raise StartMisfitError.
       saves_memory: Keep snapshots on disk, and create no more than an even share of the experts.
       needs_all: See `Safeguard`.
+      probe: Calls an expert for an audit; by default, through the `expert` service in float32.
     """
 
     def __init__(
@@ -159,6 +165,7 @@ class ExpertPlacing:
         initial: Callable[[ExpertUID], Awaitable[Mapping[str, Tensor] | None]] = _no_state,
         saves_memory: bool = False,
         needs_all: bool = False,
+        probe: Prober | None = None,
     ) -> None:
         self._context = context
         self._caller: Caller = resources.caller
@@ -211,15 +218,13 @@ class ExpertPlacing:
             caller=resources.caller,
             compute=resources.compute,
         )
-        self.spot_checker = SpotChecker(
-            lambda: self.snapshots.kept,
-            self.build,
-            resources.compute,
-            resources.codec,
-            found_false=self._found_false,
-        )
-        peer.network.on_answer = self.spot_checker.answered
-        peer.network.on_absent = self.spot_checker.absent
+        self.accusing = Accusing(context, resources.caller, self.core.membership, self._exclude)
+        probe = probe or ExpertProbe(resources, row[-1])
+        self.spot_checker = SpotChecker(self, peer, resources, probe, row[-1])
+        self.withholding = Withholding(lambda: self.snapshots.kept, self._found_false)
+        peer.network.samples = self.spot_checker.samples
+        peer.network.on_answer = lambda of, x: self.withholding.responded(of.uid, of.peer)
+        peer.network.on_absent = self.withholding.absent
         self.expected: dict[str, TensorSpec] = {}
         """Tensor specs of an expert's state. Available once `run` has started."""
         self._nursery: trio.Nursery | None = None
@@ -245,6 +250,8 @@ class ExpertPlacing:
             for effect in self.core.start(trio.current_time()):
                 self._perform(effect)
             await nursery.start(self.replicas.run)
+            nursery.start_soon(self.accusing.run)
+            nursery.start_soon(self.spot_checker.run)
             task_status.started()
             await self._driver.run()
 
@@ -253,7 +260,7 @@ class ExpertPlacing:
         return self._nursery is not None
 
     def wire(self) -> Mapping[str, Endpoint]:
-        return PLACEMENT.serve(self.answer)
+        return PLACEMENT.serve(self.answer) | ACCUSE.serve(self.accusing.answer)
 
     # --- events from the mode ---
 
@@ -285,10 +292,19 @@ class ExpertPlacing:
             self._driver.feed(Suspected(trio.current_time(), peer))
 
     def _found_false(self, peer: PeerID) -> None:
-        """Temporarily exclude a host that returns wrong results or none, and adopt its experts."""
+        """Temporarily exclude a host that withholds its experts, and adopt them."""
         now_s = trio.current_time()
         self._peer.view.distrust(peer, now_s + DISTRUST_S)
         self._driver.feed(FoundFalse(now_s, peer))
+        self.looked()
+
+    def _exclude(self, peer: PeerID, until_s: float) -> None:
+        """Take the experts from a faulty host, unless they are final."""
+        if self._peer.server.is_final:
+            return
+        self.snapshots.roll_back(peer, self.spot_checker.standing.sound_until_s(peer))
+        self._peer.view.distrust(peer, until_s)
+        self._driver.feed(Excluded(trio.current_time(), peer, until_s))
         self.looked()
 
     def newer(self, uid: ExpertUID, generation: int) -> None:
@@ -559,6 +575,10 @@ class ExpertPlacing:
                 nursery.start_soon(ask, node)
         if kept := await self.snapshots.last_kept(uid):
             offers.append((self._context.me, kept))
+        host = self.core.memories[uid].last_host
+        if host and not (offers or silent) and self.core.membership.is_last_resort(host):
+            log.warning("no backup predates the fault of a host: expert=%s peer=%s", uid, host)
+            await ask(host)
         now_s = trio.current_time()
         self._driver.feed(OffersFound(now_s, uid, tuple(offers), tuple(silent), tuple(seen)))
 
@@ -662,7 +682,8 @@ class ExpertPlacing:
         uid = self._offer_untrusted(peer, offer)
         if self.core.draining:
             raise Refusal("draining", "this node is leaving and cannot store backups")
-        if self.core.protects(uid, trio.current_time()):
+        excluded = self.core.membership.excluded
+        if self.core.protects(uid, trio.current_time()) or peer in excluded:
             return False
         hosts = self._hosts(uid)
         verdict = self.snapshots.judge(uid, offer, hosts)
@@ -672,6 +693,7 @@ class ExpertPlacing:
             raise Refusal("overtaken", "the DHT does not list you as that expert's host")
         if verdict != "fetch":
             return verdict == "kept"
+        drawn = self.spot_checker.samples.take(Source(uid, peer, offer.epoch))
         try:
             state = await self.fetched(uid, offer, [peer])
         except (FetchError, RemoteProtocolError) as error:
@@ -679,10 +701,12 @@ class ExpertPlacing:
             return False
         await self._note_replaced(uid, offer.epoch, offer.version)
         before = self.snapshots.held(uid)
-        kept = await self.snapshots.keep(uid, offer, state.tensors, lambda: self._hosts(uid))
-        after = self.snapshots.held(uid)
-        if kept and after is not None:
-            self._start(self.spot_checker.renewed, uid, before, after, self.expected)
+        stored_s = self.snapshots.stored_s.get(uid)
+        kept = await self.snapshots.keep(
+            uid, offer, state.tensors, lambda: self._hosts(uid), lambda: peer in excluded
+        )
+        if kept and before is not None:
+            self._start(self.spot_checker.renewed, uid, before, stored_s, drawn)
         return kept
 
     def _hosts(self, uid: ExpertUID) -> Sequence[HostRecord]:

@@ -5,9 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from murmura.protocols.formats import Format, plain
+from murmura.protocols.formats import EMPTY, Format, plain
 from murmura.protocols.frames import Limits
 from murmura.protocols.moe import messages
+from murmura.protocols.moe.checks.accusations import ACCUSATIONS_SERVICE, Accuse
 from murmura.protocols.moe.layer_calls import LAYER_LIMITS, LAYER_SERVICE, LayerCall, LayerReply
 from murmura.protocols.moe.result import messages as result_messages
 from murmura.swarm.calls.rpc import Rpc
@@ -33,3 +34,4 @@ LAYER: Final = Rpc(
 """A pass through all experts that one host has of a layer."""
 MEMBERS: Final = Rpc(result_messages.MEMBERS_SERVICE, _RESULTS, _RESULTS, timeout_s=10.0)
 FINAL_PARTS: Final = replace(STATE, name=result_messages.FINAL_SERVICE)
+ACCUSE: Final = Rpc(ACCUSATIONS_SERVICE, plain(Accuse), EMPTY, timeout_s=5.0)

@@ -1,10 +1,11 @@
-"""A node's expert snapshots: the newest of each hosted expert, and one per expert it backs up."""
+"""A node's expert snapshots: the newest of each hosted expert, and two per expert it backs up."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
+import trio
 from torch import Tensor
 
 from murmura.moe.disk import (
@@ -19,6 +20,7 @@ from murmura.moe.disk import (
 )
 from murmura.moe.server import Expert, ExpertServer
 from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.messages import SnapshotOffer, signed_bytes
 from murmura.protocols.moe.returning import is_outdated
 from murmura.protocols.moe.store import Store, Verdict
@@ -49,6 +51,10 @@ class ExpertSnapshots:
         self._store = Store()
         self._kept: dict[ExpertUID, Snapshot] = {}
         """Backups of experts that others host or hosted, as recorded in the store."""
+        self.stored_s: dict[ExpertUID, float] = {}
+        """When each of those arrived."""
+        self.fallbacks: dict[ExpertUID, Held] = {}
+        """Earlier backups, for `roll_back`. They do not outlast a restart."""
         self._dropped: dict[ExpertUID, Expert] = {}
         """Superseded experts whose last state is not shelved yet."""
         self.keeps_released = False
@@ -118,6 +124,7 @@ class ExpertSnapshots:
         """Keep a snapshot that we previously hosted or backed up, unless we have a newer one."""
         if self._store.put_own(uid, held.offer):
             self._kept[uid] = held.snapshot
+            self.stored_s[uid] = trio.current_time()
 
     def held(self, uid: ExpertUID) -> Held | None:
         """Return our backup of an expert."""
@@ -133,13 +140,26 @@ class ExpertSnapshots:
         offer: SnapshotOffer,
         tensors: Mapping[str, Tensor],
         hosts: Callable[[], Sequence[HostRecord]],
+        is_refused: Callable[[], bool] = lambda: False,
     ) -> bool:
-        """Keep a fetched snapshot, unless a better one arrived in the meantime."""
+        """Keep a fetched snapshot, unless a better one has arrived or its host `is_refused` by now."""
         held = await self.rebuilt(uid, offer, tensors)
-        if held is None or not self._store.put(uid, offer, hosts()):
+        before = self.held(uid)
+        if held is None or is_refused() or not self._store.put(uid, offer, hosts()):
             return False
+        if before is not None:
+            self.fallbacks.setdefault(uid, before)
         self._kept[uid] = held.snapshot
+        self.stored_s[uid] = trio.current_time()
         return True
+
+    def roll_back(self, host: PeerID, sound_until_s: float) -> None:
+        """Replace the backups that a faulty host has made since that time with their fallbacks."""
+        for uid in list(self.fallbacks):
+            if self.kept[uid].host == host and self.stored_s[uid] > sound_until_s:
+                held = self.fallbacks.pop(uid)
+                self._store.roll_back(uid, held.offer)
+                self._kept[uid] = held.snapshot
 
     async def rebuilt(
         self, uid: ExpertUID, offer: SnapshotOffer, tensors: Mapping[str, Tensor]
@@ -208,6 +228,7 @@ class ExpertSnapshots:
     def _all(self) -> Iterator[Snapshot]:
         yield from (held.snapshot for held in self._own.values())
         yield from self._kept.values()
+        yield from (held.snapshot for held in self.fallbacks.values())
 
     def writable(self, expected: Mapping[str, TensorSpec]) -> Writable:
         """Return what to persist: the live state of hosted experts, and backups for other hosts."""

@@ -1,197 +1,258 @@
-"""Spot checks by keepers that a host's outputs match its experts' snapshots.
+"""Checks that a host's outputs and gradients match its experts' states.
 
-A trainer calls hosts continuously and keeps successive snapshots of some of their experts. An output
-produced between two snapshots is normally closer to one of their outputs than those are to each
-other. The check needs no extra traffic, and a host cannot tell which responses are checked.
+- A spot check compares a trainer's sampled responses with the backups before and after them. It needs
+  no extra traffic.
+- An audit fetches the host's current state before and after a few calls, so that training explains
+  little or no difference. It follows a spot check that did not pass, an oversized gradient, or another
+  member's accusation.
 
-Hosts that announce an expert but never respond are also detected, so a false claim cannot block it.
-
-Not detected: a host that corrupts the state itself and responds consistently with it.
+`protocols.moe.checks` decides what follows. A host that corrupts the state itself, and responds
+consistently with it, is not detected.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from typing import Final, TypeAlias
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final, Protocol, TypeAlias
 
-import torch
 import trio
 from torch import Tensor
 
-from murmura.moe.disk import Held, tensors_of
-from murmura.moe.network import Answered
+from murmura.moe.accusing import Accusing
+from murmura.moe.disk import Held, part_name, tensors_of
+from murmura.moe.peer import ExpertPeer
+from murmura.moe.probes import Prober
+from murmura.moe.recompute import judge
+from murmura.moe.samples import Drawn, Sample, Samples, Source
 from murmura.moe.server import Expert
+from murmura.moe.snapshots import ExpertSnapshots
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
-from murmura.protocols.moe.messages import SnapshotOffer
+from murmura.protocols.moe.checks.standing import STRIKES, Cause, Standing, Verdict
+from murmura.protocols.moe.placement import TICK_S, Placement
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.calls import CALL_FAILURES
+from murmura.swarm.hosting.memory import is_device_full
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.transfer import Fetch, FetchError
 
 log = logging.getLogger(__name__)
 
-ROWS_CHECKED: Final = 16
 _PAUSE_S: Final = 5.0
+"""Between spot checks of one host."""
 _SHARE: Final = 0.01
-"""Fraction of the compute thread's time for checks, which matters for large experts."""
-_STRIKES: Final = 3
-"""This many wrong responses are not an accident."""
-_FORGIVEN: Final = 0.1
-"""Fraction of a strike that each correct response removes."""
-_FAR: Final = 0.2
-"""Tolerance relative to the output's norm, for hardware differences and non-monotonic steps."""
+"""Fraction of the compute thread's time for spot checks, which matters for large experts."""
+_AUDITS_MAX: Final = 2
+"""Each holds two states of an expert in memory."""
+_AUDIT_CHECKS_MAX: Final = 2 * STRIKES
 
-_WITHHELD_S: Final = 120.0
-"""A host is considered to withhold an expert once all calls to it have failed for this long."""
-_CALLS_MIN: Final = 5
-_SILENCES_MAX: Final = 4096
-
-Build: TypeAlias = Callable[[ExpertUID, int, Mapping[str, Tensor] | None], Expert]
+State: TypeAlias = Mapping[str, Tensor]
 
 
-@dataclass(frozen=True, slots=True)
-class _Noted:
-    host: PeerID
-    age: tuple[int, int]
-    """Generation and version of the expert that answered."""
-    x: Tensor
-    y: Tensor
+class Keeper(Protocol):
+    """What the checks need of `moe.placing`."""
 
+    core: Placement
+    snapshots: ExpertSnapshots
+    accusing: Accusing
+    expected: dict[str, TensorSpec]
 
-@dataclass(slots=True)
-class _Silence:
-    """A streak of consecutive failed calls."""
-
-    since_s: float
-    last_s: float
-    calls: int = 0
+    def build(self, uid: ExpertUID, generation: int, state: State | None) -> Expert: ...
 
 
 class SpotChecker:
-    """Checks the hosts of the experts that this node is a keeper of.
-
-    Args:
-      kept: The local snapshots, by expert.
-      build: Builds an expert from a state, on the compute thread.
-      found_false: Called with a host whose outputs do not match its experts.
-    """
+    """Checks the hosts of other nodes' experts, whose rows have `width` values."""
 
     def __init__(
-        self,
-        kept: Callable[[], Mapping[ExpertUID, SnapshotOffer]],
-        build: Build,
-        compute: ComputeThread,
-        codec: ComputeThread,
-        *,
-        found_false: Callable[[PeerID], None],
+        self, keeper: Keeper, peer: ExpertPeer, resources: Resources, probe: Prober, width: int
     ) -> None:
         self.looks = 0
         self.found = 0
-        """Number of detections. A host counts each time it is caught."""
-        self._kept = kept
-        self._build = build
-        self._compute = compute
-        self._codec = codec
-        self._found_false = found_false
-        self._noted: dict[ExpertUID, _Noted] = {}
-        self._silences: dict[tuple[ExpertUID, PeerID], _Silence] = {}
-        self._strikes: dict[PeerID, float] = {}
-        self._due_s = 0.0
-
-    def responded(self, uid: ExpertUID, host: PeerID) -> None:
-        """Record that a host serves an expert."""
-        self._silences.pop((uid, host), None)
-
-    def answered(self, answered: Answered, x: Tensor) -> None:
-        """Record a response. The first after a snapshot is sure to precede the next snapshot."""
-        self.responded(answered.uid, answered.peer)
-        kept = self._kept().get(answered.uid)
-        if kept is None or kept.host != answered.peer or answered.uid in self._noted:
-            return
-        age = answered.output.epoch, answered.output.version
-        rows = slice(ROWS_CHECKED)
-        self._noted[answered.uid] = _Noted(
-            answered.peer, age, x[rows].detach().clone(), answered.y[rows].detach().clone()
+        """Number of accusations. A host counts each time it is caught."""
+        self._keeper = keeper
+        self._peer = peer
+        self._resources = resources
+        self._probe = probe
+        self._accusations = keeper.accusing.core
+        self.standing = Standing(keeper.core.snapshot_every_s)
+        self.samples = Samples(
+            width, is_kept=self._is_kept, is_faulty=self._accusations.is_accused_here
         )
+        self._due_s: dict[PeerID, float] = {}
+        self._check_s = 0.0
+        """The computing time of the last check."""
+        self._doubts: dict[tuple[PeerID, Cause], ExpertUID] = {}
+        self._audited: set[PeerID] = set()
 
-    def absent(self, uid: ExpertUID, host: PeerID) -> None:
-        """Record a failed call. A host that is merely down is replaced long before this has any effect."""
-        if uid not in self._kept():
-            return  # we could not take it over
-        now_s = trio.current_time()
-        silence = self._silences.pop((uid, host), None)
-        if silence is None or now_s - silence.last_s > 2 * _WITHHELD_S:
-            silence = _Silence(now_s, now_s)
-        silence.last_s = now_s
-        silence.calls += 1
-        if silence.calls >= _CALLS_MIN and now_s - silence.since_s >= _WITHHELD_S:
-            log.warning(
-                "adopting the experts of an unresponsive host: expert=%s peer=%s", uid, host
-            )
-            self._found_false(host)  # not counted: it may only be slow
-            return
-        self._silences[uid, host] = silence
-        if len(self._silences) > _SILENCES_MAX:
-            del self._silences[next(iter(self._silences))]
+    async def run(self) -> None:
+        """Start the audits that are due, until cancelled."""
+        membership = self._keeper.core.membership
+        async with trio.open_nursery() as nursery:
+            while True:
+                await trio.sleep(TICK_S)
+                now_s = trio.current_time()
+                self.standing.expire(membership.capacities, now_s)
+                self._due_s = {host: at_s for host, at_s in self._due_s.items() if at_s > now_s}
+                while self.samples.oversized:
+                    host, uid = self.samples.oversized.popitem()
+                    self._doubts[host, "oversized"] = uid
+                for host, uid in self._accusations.to_audit(membership.up).items():
+                    self._doubts[host, "accused"] = uid
+                for host, cause in list(self._doubts):
+                    if source := self._start_audit(host, cause):
+                        nursery.start_soon(self._audit, source)
+
+    # --- spot checks ---
 
     async def renewed(
-        self, uid: ExpertUID, before: Held | None, after: Held, expected: Mapping[str, TensorSpec]
+        self, uid: ExpertUID, before: Held, stored_s: float, drawn: Sequence[Drawn]
     ) -> None:
-        """Handle a newer snapshot: if a check is due, check the response since the previous one."""
-        noted = self._noted.pop(uid, None)
-        if noted is None or before is None:
-            return
-        if trio.current_time() < self._due_s and noted.host not in self._strikes:
-            return
-        hosts = {before.offer.host, after.offer.host, noted.host}
-        generations = {before.offer.epoch, after.offer.epoch, noted.age[0]}
-        if len(hosts) > 1 or len(generations) > 1:
-            return
-        if not before.offer.age <= noted.age <= after.offer.age:
-            return
-        self._due_s = trio.current_time() + _PAUSE_S
+        """Check the responses since the backup `before`, and keep it as the fallback if it is sound."""
+        snapshots = self._keeper.snapshots
+        host = before.offer.host
+        source = Source(uid, host, before.offer.epoch)
+        after = snapshots.held(uid)
+        is_due = host not in self._due_s or self.standing.has_strikes(host)
+        if drawn and after and is_due and self._is_kept(source) and self._may_check(source):
+            await self._spot_check(source, (before, after), drawn)
+        if self.standing.trusts_backup(
+            host,
+            stored_s=stored_s,
+            now_s=trio.current_time(),
+            is_accused=bool(self._accusations.accusers(host)),
+        ):
+            snapshots.fallbacks[uid] = before
+
+    async def _spot_check(
+        self, source: Source, backups: Sequence[Held], drawn: Sequence[Drawn]
+    ) -> None:
+        pause_s = len(self._keeper.core.membership.capacities) * self._check_s / _SHARE
+        self._due_s[source.host] = trio.current_time() + max(_PAUSE_S, pause_s)
         states = [
-            await self._codec.run_own(tensors_of, held.snapshot, expected)
-            for held in (before, after)
+            await self._resources.codec.run_own(tensors_of, held.snapshot, self._keeper.expected)
+            for held in backups
         ]
-        began_s = trio.current_time()
-        far = await self._compute.run_own(self._is_far, uid, noted, states)
+        verdict = await self._check(source, states, drawn)
+        if verdict is Verdict.WRONG:
+            self._doubts[source.host, "wrong"] = source.uid
+        elif verdict is Verdict.UNCLEAR:
+            self._doubts[source.host, "unclear"] = source.uid
+
+    def _is_kept(self, source: Source) -> bool:
+        kept = self._keeper.snapshots.kept.get(source.uid)
+        return kept is not None and (kept.host, kept.epoch) == (source.host, source.generation)
+
+    # --- audits ---
+
+    def _start_audit(self, host: PeerID, cause: Cause) -> Source | None:
+        if host in self._audited or len(self._audited) >= _AUDITS_MAX:
+            return None
+        doubted = self._doubts.pop((host, cause))
         now_s = trio.current_time()
-        self._due_s = max(self._due_s, now_s + (now_s - began_s) / _SHARE)
-        self._judge(uid, noted.host, far=far)
+        if not self.standing.start_audit(host, cause, now_s):
+            return None
+        for uid in sorted(
+            self._keeper.core.uids, key=lambda uid: uid != doubted
+        ):  # it may have moved
+            for record in self._peer.view.hosts(uid, now_s):
+                if record.peer == host and self._may_check(
+                    source := Source(uid, host, record.epoch)
+                ):
+                    self._audited.add(host)
+                    return source
+        return None
 
-    def _is_far(self, uid: ExpertUID, noted: _Noted, states: list[Mapping[str, Tensor]]) -> bool:
-        """On the compute thread."""
-        expert = self._build(uid, noted.age[0], states[0])
-        x = noted.x.to(expert.hosted.device)
-        with torch.no_grad():
-            before = expert.hosted.module(x).cpu()
-            expert.hosted.load(states[1])
-            after = expert.hosted.module(x).cpu()
-        return is_far(noted.y, before, after)
+    async def _audit(self, source: Source) -> None:
+        """Probes are quick, but a host can recognize them, so a suspect's real responses count too."""
+        host = source.host
+        log.info("auditing a host: expert=%s peer=%s", source.uid, host)
+        try:
+            await self._check_repeatedly(source, self._probed)
+            if self.standing.has_strikes(host) or self._accusations.accusers(host):
+                await self._check_repeatedly(source, self._watched)
+        except (FetchError, *CALL_FAILURES) as error:
+            log.info("audit abandoned: expert=%s peer=%s reason=%s", source.uid, host, error)
+        finally:
+            self._audited.remove(host)
 
-    def _judge(self, uid: ExpertUID, host: PeerID, *, far: bool) -> None:
+    async def _check_repeatedly(
+        self, source: Source, draw: Callable[[Source], Awaitable[Sequence[Drawn]]]
+    ) -> None:
+        """Stop at the first check that passes. Raises FetchError, or one of CALL_FAILURES."""
+        if not self._may_check(source):
+            return
+        before = await self._fetch(source)
+        for _ in range(_AUDIT_CHECKS_MAX):
+            if not (self._may_check(source) and (drawn := await draw(source))):
+                return
+            after = await self._fetch(source)
+            if await self._check(source, (before, after), drawn) in (None, Verdict.RIGHT):
+                return
+            before = after
+
+    async def _fetch(self, source: Source) -> State:
+        resources = self._resources
+        part = part_name(source.uid)
+        expected = self._keeper.expected
+        fetch = Fetch(resources.caller, resources.codec, expected, part=part, version=None)
+        return (await fetch.run([source.host])).tensors
+
+    async def _probed(self, source: Source) -> list[Drawn]:
+        now_s = trio.current_time()
+        return [Drawn(sample, now_s, sample) for sample in await self._probe(source)]
+
+    async def _watched(self, source: Source) -> list[Drawn]:
+        """Return the responses of this node's next step, if it trains."""
+        self.samples.take(source)
+        self.samples.watched.add(source)
+        with trio.move_on_after(max(_PAUSE_S, self._keeper.core.snapshot_every_s)):
+            while self._may_check(source) and not self.samples.has_gradient(source):  # noqa: ASYNC110 - another thread adds it
+                await trio.sleep(TICK_S)
+        self.samples.watched.remove(source)
+        return self.samples.take(source)
+
+    # --- both ---
+
+    def _may_check(self, source: Source) -> bool:
+        """The states of another generation prove nothing, and a final model is not rolled back."""
+        is_replaced = self._peer.view.overtaken(source.uid, source.generation, trio.current_time())
+        is_settled = self._accusations.is_settled(source.host)
+        return not (is_replaced or is_settled or self._peer.server.is_final)
+
+    async def _check(
+        self, source: Source, states: Sequence[State], drawn: Sequence[Drawn]
+    ) -> Verdict | None:
+        """Record and return the verdict, if there is one."""
+        samples = [each.last for each in drawn] + [each.secret for each in drawn if each.count > 1]
+        verdicts = await self._resources.compute.run_own(self._judge, source, states, samples)
+        if not verdicts or not self._may_check(source):
+            return None
         self.looks += 1
-        strikes = self._strikes.pop(host, 0.0) + (1.0 if far else -_FORGIVEN)
-        if far:
-            log.warning("expert output failed a spot check: expert=%s peer=%s", uid, host)
-        if strikes > _STRIKES - 1:
-            self._find_false(host)
-        elif strikes > 0:
-            self._strikes[host] = strikes
+        # A secret sample is often too far from both states to pass.
+        verdict = Verdict.WRONG if Verdict.WRONG in verdicts else max(verdicts[: len(drawn)])
+        if verdict is Verdict.WRONG:
+            log.warning("an expert failed a check: expert=%s peer=%s", source.uid, source.host)
+        for each in drawn if verdict is Verdict.RIGHT else ():
+            is_backward = each.last.grad_y is not None
+            self.standing.was_right(source.host, each.last_s, is_backward=is_backward)
+        if self.standing.record(source.host, verdict, trio.current_time()):
+            self.found += 1
+            self._keeper.accusing.accuse(source.host, source.uid)
+        return verdict
 
-    def _find_false(self, host: PeerID) -> None:
-        log.warning("adopting the experts of a faulty host: peer=%s", host)
-        self.found += 1
-        self._found_false(host)
-
-
-def is_far(answer: Tensor, before: Tensor, after: Tensor) -> bool:
-    """Return whether no state between the two snapshots could have produced this output."""
-    if answer.shape != before.shape:
-        return True
-    moved = float((after - before).norm())
-    size = max(float(before.norm()), float(after.norm()))
-    off = min(float((answer - before).norm()), float((answer - after).norm()))
-    return not off <= 2 * moved + _FAR * size  # true of NaN as well
+    def _judge(
+        self, source: Source, states: Sequence[State], samples: Sequence[Sample]
+    ) -> list[Verdict]:
+        """On the compute thread. Returns nothing if the device has no room for another expert."""
+        began_s = time.monotonic()
+        try:
+            expert = self._keeper.build(source.uid, source.generation, None)
+            return judge(expert.hosted, states, samples)
+        except RuntimeError as error:
+            if not is_device_full(error):
+                raise
+            return []
+        finally:
+            self._check_s = time.monotonic() - began_s

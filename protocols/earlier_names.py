@@ -294,7 +294,9 @@ MOVED: Final = {
 """Earlier name -> present name below `murmura`, for modules and whole packages."""
 
 RENAMED: Final = {
+    "moe.spot_check:ROWS_CHECKED": "moe.samples:ROWS_CHECKED",
     "moe.spot_check:SecondOpinion": "SpotChecker",
+    "moe.spot_check:is_far": "moe.recompute:is_far",
     "node.commands.cli.commands.new:data_on_disk": "node.commands.create.hub:data_on_disk",
     "node.commands.cli.commands.new:kept_path": "node.commands.create.kept:kept_path",
     "node.commands.cli.commands.new:kept_run_file": "node.commands.create.kept:kept_run_file",

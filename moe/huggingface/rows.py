@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+import torch.nn.functional as F
 from torch import Tensor
 
 from murmura.protocols.errors import RemoteProtocolError
@@ -16,7 +17,8 @@ from murmura.swarm.averaging.codecs import CODECS, Codec, Int8
 from murmura.swarm.calls import WireTensor
 from murmura.swarm.tensors.wire import check_finite_untrusted, tensor_untrusted, to_wire
 
-_CODECS: Final[dict[str, Codec]] = {"bfloat16": CODECS["bfloat16"], "int8": Int8(block=64)}
+_BLOCK: Final = 64
+_CODECS: Final[dict[str, Codec]] = {"bfloat16": CODECS["bfloat16"], "int8": Int8(block=_BLOCK)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,8 +55,8 @@ class RowCodec:
 
     def __init__(self, spec: MoeSpec, width: int) -> None:
         self._codec = _CODECS[spec.activations]
-        self._k = spec.k
-        self._width = width
+        self.k = spec.k
+        self.width = width
         self.rows_max = VALUES_MAX // max(width, spec.k)
 
     def encode_rows(self, rows: Rows) -> list[WireTensor]:
@@ -68,7 +70,7 @@ class RowCodec:
         count = wires[0].spec.shape[0] if len(wires) > 2 and wires[0].spec.shape else 0
         if not 0 < count <= self.rows_max:
             raise RemoteProtocolError(f"a call must have 1 to {self.rows_max} rows")
-        choices = tensor_untrusted(wires[0], TensorSpec("int16", (count, self._k)), "choices")
+        choices = tensor_untrusted(wires[0], TensorSpec("int16", (count, self.k)), "choices")
         if not set(choices.flatten().tolist()) <= {SKIPPED, *call.experts}:
             raise RemoteProtocolError("a row has chosen an expert that the call does not name")
         weights = self._weights_untrusted(wires[1], count)
@@ -93,15 +95,22 @@ class RowCodec:
         grad_weights = self._weights_untrusted(wires[-1], count)
         return Result(grad_x, grad_weights.where(rows.choices != SKIPPED, 0.0))
 
+    def rounding(self, values: Tensor) -> Tensor:
+        """Bound the norm (R,) of each decoded row's error. An int8 block may span several rows."""
+        blocks = F.pad(values.abs().flatten(), (0, -values.numel() % _BLOCK)).view(-1, _BLOCK)
+        errors = (blocks.amax(dim=1) / 254).repeat_interleave(_BLOCK)  # bfloat16 errs less
+        lengths: Tensor = errors[: values.numel()].view_as(values).norm(dim=1)
+        return lengths
+
     def _weights_untrusted(self, wire: WireTensor, count: int) -> Tensor:
-        return tensor_untrusted(wire, TensorSpec("float32", (count, self._k)), "weights")
+        return tensor_untrusted(wire, TensorSpec("float32", (count, self.k)), "weights")
 
     def _values_untrusted(self, wires: Sequence[WireTensor], count: int) -> Tensor:
-        elements = count * self._width
+        elements = count * self.width
         if tuple(wire.spec for wire in wires) != self._codec.specs(elements):
             raise RemoteProtocolError(
-                f"expected {count} rows of {self._width} values in {self._codec.name}"
+                f"expected {count} rows of {self.width} values in {self._codec.name}"
             )
-        values = self._codec.decode(wires, elements).view(count, self._width)
+        values = self._codec.decode(wires, elements).view(count, self.width)
         check_finite_untrusted(values, "a row")
         return values

@@ -16,4 +16,5 @@ evidence       an expert's observed hosts, and which of its snapshots are truste
 membership     the run's nodes and their availability
 events         events and effects of placement
 store          the snapshots that a node keeps for others
+checks         the bound on gradients, strikes, accusations and exclusions
 """

@@ -41,10 +41,19 @@ class Suspected:
 
 @dataclass(frozen=True, slots=True)
 class FoundFalse:
-    """This host's experts return outputs that do not match their states."""
+    """This node alone has found that a host withholds its experts."""
 
     now_s: float
     peer: PeerID
+
+
+@dataclass(frozen=True, slots=True)
+class Excluded:
+    """The members have learned that a host, which may be this node, returns wrong results."""
+
+    now_s: float
+    peer: PeerID
+    until_s: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +151,7 @@ Event: TypeAlias = (
     | HostRecordsSeen
     | Suspected
     | FoundFalse
+    | Excluded
     | Probed
     | NewerGeneration
     | OffersFound

@@ -36,7 +36,9 @@ class Membership:
     """When each node last announced that it leaves."""
 
     false_until_s: dict[PeerID, float] = field(default_factory=dict)
-    """Hosts that this node caught returning wrong outputs, and when their exclusion ends."""
+    """Hosts that return wrong results or none, and when their exclusion ends."""
+    excluded: set[PeerID] = field(default_factory=set)
+    """Those of them that the other members exclude too. This node may be one."""
 
     def seen(self, capacities: Mapping[PeerID, int]) -> None:
         """Update the members from the DHT. New and returning nodes count as up."""
@@ -65,10 +67,19 @@ class Membership:
         """Mark these nodes as leaving."""
         self.leaving_s |= dict.fromkeys(peers, now_s)
 
+    def exclude(self, peer: PeerID, until_s: float) -> None:
+        self.false_until_s[peer] = until_s
+        self.excluded.add(peer)
+
+    def is_last_resort(self, host: PeerID) -> bool:
+        """Tell whether to ask an excluded host for an expert of which no other node has a backup."""
+        return host in self.excluded and self.down.keys().isdisjoint(self.capacities)
+
     def tick(self, now_s: float) -> None:
         """Expire old leave notices and exclusions: those nodes may have returned or been repaired."""
         for peer in [p for p, until_s in self.false_until_s.items() if now_s >= until_s]:
             del self.false_until_s[peer]
+            self.excluded.discard(peer)
         for peer in [p for p, at_s in self.leaving_s.items() if now_s - at_s >= LEAVING_S]:
             del self.leaving_s[peer]
 

@@ -6,7 +6,8 @@
 | it never had a host, and enough nodes are known | the assigned node creates it, in a first generation |
 | its host is gone, and a snapshot exists | the assigned node adopts that state, in a newer generation |
 | its host is gone, and no node has a snapshot | wait (`safeguard`); once given up, create it in a first generation |
-| its host's outputs do not match its state | the node that detected this adopts it |
+| its host withholds it | the node that detected this adopts it |
+| its host is excluded (`checks`) | the assigned node adopts it, from a backup that predates the fault |
 | we host it, and another claim ranks higher | drop it, and take it back if our state is further (`returning`) |
 | we host it, and are leaving or over our share | freeze it; a successor fetches it, in a newer generation |
 
@@ -48,6 +49,7 @@ from murmura.protocols.moe.events import (
     Drop,
     Effect,
     Event,
+    Excluded,
     FindSnapshots,
     FoundFalse,
     GivenUp,
@@ -190,6 +192,9 @@ class Placement:
                 return [ProbePeer(peer)] if self.membership.suspect(peer, now_s) else ()
             case FoundFalse(now_s, peer):
                 self.membership.false_until_s[peer] = now_s + DISTRUST_S
+                return ()
+            case Excluded(_, peer, until_s):
+                self.membership.exclude(peer, until_s)
                 return ()
             case Probed(now_s, peer, alive):
                 if alive:
@@ -368,7 +373,7 @@ class Placement:
         effects: list[Effect] = []
         for uid in [uid for uid in self._returning.ours if uid not in self._busy]:
             is_ours = self._returning.is_ours_still(uid, self._live_host_records(uid))
-            if not (is_ours or self._returning.may_be_further(uid)):
+            if not (is_ours or (self._returning.may_be_further(uid) and not self._is_excluded)):
                 del self._returning.ours[uid]
             elif self._has_capacity:
                 effects.append(self._find(uid, "take back"))
@@ -389,7 +394,7 @@ class Placement:
                 if order[0] == self.me and len(self.own) + len(self._busy) < share:
                     effects.append(self._find(uid))
                 continue
-            if memory.last_host in self.membership.false_until_s:
+            if memory.last_host in self.membership.false_until_s.keys() - self.membership.excluded:
                 order = [self.me]  # the others see that it has a host
             turn = int(waited_s / self.patience_s) + memory.failed
             if order[turn % len(order)] == self.me and self._has_capacity:
@@ -410,7 +415,11 @@ class Placement:
 
     @property
     def _has_capacity(self) -> bool:
-        return len(self.own) + len(self._busy) < self.capacity
+        return len(self.own) + len(self._busy) < self.capacity and not self._is_excluded
+
+    @property
+    def _is_excluded(self) -> bool:
+        return self.me in self.membership.excluded
 
     def _find(self, uid: ExpertUID, why: str = "find") -> FindSnapshots:
         """Query for a snapshot. Keepers come first in the expert's `preference`, whatever its host."""

@@ -61,3 +61,7 @@ class Store:
             return False
         self._offers[uid] = offer
         return True
+
+    def roll_back(self, uid: ExpertUID, offer: SnapshotOffer) -> None:
+        """Return to an earlier snapshot, because the stored one is from a faulty host."""
+        self._offers[uid] = offer

@@ -74,6 +74,6 @@ def _suspect(row: Section, members: Members) -> str:
     peer = row["peer_id"]
     who = f"{members.names[peer]} ({peer})" if peer in members.names else peer
     if (rounds := row.get("suspended_rounds")) is None:
-        return f"{who}: {row['reason']}; this node refuses its models"
+        return f"{who}: {row['reason']}; {row.get('effect', 'this node refuses its models')}"
     effect = f"suspended, rounds left: {rounds}" if rounds else "ignored in this node's shard"
     return f"{who}: {row['reason']}; {effect}"

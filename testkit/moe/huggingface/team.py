@@ -12,6 +12,7 @@ from murmura.moe.layer_calls import LayerCalls
 from murmura.moe.layer_client import LayerClient
 from murmura.moe.layer_host import LayerHost
 from murmura.moe.layer_trainer import LayerTrainer
+from murmura.moe.samples import Samples
 from murmura.protocols.moe.layer_calls import LAYER_LIMITS, LAYER_SERVICE
 from murmura.protocols.moe.settings import grids_of
 from murmura.swarm.calls.endpoints import Endpoint
@@ -48,14 +49,17 @@ class Team:
             LayerHost(run, node.peer.server, node.compute, is_faulty=self.faulty.__contains__)
             for node in members
         ]
-        self.checker = mock.Mock()
+        self.samples = Samples(
+            run.model.width, is_kept=lambda source: True, is_faulty=lambda host: False
+        )
         first = members[0]
         calls = LayerCalls(
             me=first.me,
             peer=first.peer,
             local=self.hosts[0],
             resources=Resources(first.caller, first.compute, first.compute),
-            checker=self.checker,
+            samples=self.samples,
+            withholding=mock.Mock(),
             suspect=first.failed.append,
             deadline_s=PATIENCE_S,
         )

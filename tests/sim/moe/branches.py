@@ -19,7 +19,8 @@ _PEOPLE: Final = "for people who ask; nobody does here"
 _FALSE: Final = "all experts here are lists of steps, which answer nothing; there is a unit test"
 _EXCUSED: Final = {
     "placement.Placement.handle: case FoundFalse(now_s, peer): yes": _FALSE,
-    "placement.Placement._take: if memory.last_host in self.membership.false_until_s: yes": _FALSE,
+    "placement.Placement._take: if memory.last_host in self.membership.false_until_s.keys() - self.membership.excluded: yes": _FALSE,
+    "placement.Placement.handle: case Excluded(_, peer, until_s): yes": _FALSE,
     "membership.Membership.tick: for peer in [p for p, until_s in self.false_until_s.items() if now_s >= until_s]: yes": _FALSE,
     "dispatch.absurd: for (i, size) in enumerate(sizes): yes": _NUMBERS,
     "dispatch.absurd: for (i, size) in enumerate(sizes): no": _NUMBERS,
