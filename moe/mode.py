@@ -520,6 +520,8 @@ class MoeMode:
         gossip = self._trunk.gossip
         if self._awaits_holder or (gossip is not None and gossip.core.awaits_holder):
             return MODEL_HOLDER
+        if self._placing and self._placing.core.is_excluded and self._placing.core.own:
+            return "members with room for this node's experts, which were found faulty"
         if gossip is not None:
             if gossip.finished:
                 return self._missing_experts() if self._awaited else COMPLETE

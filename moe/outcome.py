@@ -105,7 +105,9 @@ class Outcome:
                 self._observe()
 
     def _may_seal(self) -> bool:
-        return self._is_hosted() and self._core.safeguard.deferred_to is None
+        core = self._core
+        has_faulty_experts = core.is_excluded and bool(core.own)
+        return self._is_hosted() and core.safeguard.deferred_to is None and not has_faulty_experts
 
     def _observe(self) -> None:
         now_s = trio.current_time()

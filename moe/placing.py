@@ -222,6 +222,7 @@ class ExpertPlacing:
         probe = probe or ExpertProbe(resources, row[-1])
         self.spot_checker = SpotChecker(self, peer, resources, probe, row[-1])
         self.withholding = Withholding(lambda: self.snapshots.kept, self._found_false)
+        peer.server.is_suspended = lambda: self.core.is_excluded
         peer.network.samples = self.spot_checker.samples
         peer.network.on_answer = lambda of, x: self.withholding.responded(of.uid, of.peer)
         peer.network.on_absent = self.withholding.absent

@@ -62,9 +62,8 @@ def _recompute(hosted: HostedModule, sample: Sample) -> _Reference:
 
 
 def _verdict(sample: Sample, references: Mapping[int, _Reference]) -> Verdict:
-    slack = sample.rounding + _NEGLIGIBLE * _norm(
-        sample.x if sample.grad_y is None else sample.grad_y
-    )
+    sent = sample.x if sample.grad_y is None else sample.grad_y
+    slack = sample.rounding + _NEGLIGIBLE * _norm(sent)
     if any(_matches(sample, reference, slack) for reference in references.values()):
         return Verdict.RIGHT
     if all(version in references for version in sample.versions):

@@ -70,7 +70,7 @@ class Samples:
 
     Args:
       is_kept: whether this node has a backup of that copy.
-      is_faulty: whether this node's own checks have found a host faulty.
+      is_faulty: whether this node, or two others, have found a host faulty.
     """
 
     def __init__(

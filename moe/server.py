@@ -137,6 +137,8 @@ class ExpertServer:
         """Both hosted experts and replicas."""
         self.is_final = False
         """The experts still answer, but no gradient changes them."""
+        self.is_suspended: Callable[[], bool] = lambda: False
+        """Whether to refuse all calls, so that a faulty host does not train on alone."""
         self.averaging: Callable[[Incoming, Average], Awaitable[Answer]] | None = None
         """Handles averaging calls from replicas of our experts."""
         self._limits = Limits(
@@ -243,7 +245,7 @@ class ExpertServer:
         verdict = judge_call(
             expert.epoch if expert is not None else None,
             generation,
-            frozen=expert is not None and expert.frozen,
+            frozen=expert is not None and (expert.frozen or self.is_suspended()),
         )
         if verdict == "adopted":
             self._newer(uid, generation)

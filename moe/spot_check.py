@@ -77,9 +77,7 @@ class SpotChecker:
         self._probe = probe
         self._accusations = keeper.accusing.core
         self.standing = Standing(keeper.core.snapshot_every_s)
-        self.samples = Samples(
-            width, is_kept=self._is_kept, is_faulty=self._accusations.is_accused_here
-        )
+        self.samples = Samples(width, is_kept=self._is_kept, is_faulty=self._accusations.is_faulty)
         self._due_s: dict[PeerID, float] = {}
         self._check_s = 0.0
         """The computing time of the last check."""
@@ -218,7 +216,7 @@ class SpotChecker:
     def _may_check(self, source: Source) -> bool:
         """The states of another generation prove nothing, and a final model is not rolled back."""
         is_replaced = self._peer.view.overtaken(source.uid, source.generation, trio.current_time())
-        is_settled = self._accusations.is_settled(source.host)
+        is_settled = self._accusations.is_faulty(source.host)
         return not (is_replaced or is_settled or self._peer.server.is_final)
 
     async def _check(

@@ -373,7 +373,7 @@ class Placement:
         effects: list[Effect] = []
         for uid in [uid for uid in self._returning.ours if uid not in self._busy]:
             is_ours = self._returning.is_ours_still(uid, self._live_host_records(uid))
-            if not (is_ours or (self._returning.may_be_further(uid) and not self._is_excluded)):
+            if not (is_ours or (self._returning.may_be_further(uid) and not self.is_excluded)):
                 del self._returning.ours[uid]
             elif self._has_capacity:
                 effects.append(self._find(uid, "take back"))
@@ -415,10 +415,10 @@ class Placement:
 
     @property
     def _has_capacity(self) -> bool:
-        return len(self.own) + len(self._busy) < self.capacity and not self._is_excluded
+        return len(self.own) + len(self._busy) < self.capacity and not self.is_excluded
 
     @property
-    def _is_excluded(self) -> bool:
+    def is_excluded(self) -> bool:
         return self.me in self.membership.excluded
 
     def _find(self, uid: ExpertUID, why: str = "find") -> FindSnapshots:

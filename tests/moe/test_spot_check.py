@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -11,13 +12,14 @@ import torch
 import trio
 from torch import Tensor
 
-from murmura.moe import spot_check as second_opinion
-from murmura.moe.spot_check import is_far
+from murmura.moe import withholding
+from murmura.moe.recompute import is_far
 from murmura.protocols.moe import dispatch
 from murmura.protocols.moe.generation import next_generation
 from murmura.swarm.calls import Refusal
 from testkit import virtual_time
-from testkit.moe.keepers import WIDTH, Keeping, keepers, spread, train, until
+from testkit.attacks.experts import BFLOAT16, FAULTS, Fault, accuse_falsely, inject
+from testkit.moe.keepers import SPEC, UIDS, WIDTH, Keeping, keepers, spread, train, until
 from testkit.patience import PATIENCE_S
 
 ROWS = torch.tensor([[1.0, 2.0], [3.0, 4.0]])
@@ -43,23 +45,12 @@ def test_where_much_was_learned_in_between_nothing_can_be_said() -> None:
     assert not is_far(torch.zeros(2, 2), ROWS, -ROWS)
 
 
-async def ask(found: Sequence[Keeping], host: Keeping) -> None:
-    """Let whoever keeps an expert of this host ask for it, and the expert learn."""
-    for one in found:
-        for uid, offer in list(one.keeper.kept.items()):
-            if offer.host == host.node.me and one is not host:
-                await one.node.peer.network._forward(uid, torch.randn(3, WIDTH), (WIDTH,))
-                if uid in host.hosted:
-                    await train(host, uid, 1)
-    await trio.sleep(0.05)
-
-
 @pytest.mark.trio
 @pytest.mark.parametrize("code", ["not-here", "busy"])
 def test_an_expert_is_taken_back_from_who_claims_and_withholds_it(
     code: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(second_opinion, "_WITHHELD_S", 0.5)
+    monkeypatch.setattr(withholding, "_WITHHELD_S", 0.5)
     monkeypatch.setattr(dispatch, "AVOIDED_MAX_S", 0.1)
 
     async def refuse(*args: Any) -> Any:
@@ -98,35 +89,88 @@ def test_an_expert_is_taken_back_from_who_claims_and_withholds_it(
     virtual_time.run(main)
 
 
-@pytest.mark.trio
-@pytest.mark.parametrize("lies", [False, True])
-def test_who_keeps_an_expert_takes_it_from_a_host_that_answers_wrongly(
-    lies: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(second_opinion, "_PAUSE_S", 0.0)
-    monkeypatch.setattr(second_opinion, "_SHARE", 1e9)
+async def step(trainers: Sequence[Keeping]) -> list[Tensor | None]:
+    """Have each trainer call every expert in both directions, and return the last one's gradients."""
+
+    def both_passes(network: Any) -> Any:
+        x, grad_y = torch.randn(2, 4, WIDTH)
+        found = network.forward([(uid, x) for uid in UIDS], out_row=(WIDTH,))
+        return network.backward([(answered, x, grad_y) for answered in found if answered])
+
+    for one in trainers:
+        gradients = await trio.to_thread.run_sync(both_passes, one.node.peer.network)
+    await trio.sleep(1.0)
+    return gradients
+
+
+def play(script: Any, **keys: Any) -> None:
+    """Call `script(host, others)` after some sound steps."""
 
     async def main() -> None:
-        async with keepers() as (_, found):
+        torch.manual_seed(0)
+        async with keepers(spec=replace(SPEC, snapshot_every_s=2.0, **keys)) as (_, found):
             await until(lambda: spread(found))
+            *others, host = sorted(found, key=lambda one: len(one.hosted))
+            for _ in range(5):
+                await step(others)
             with trio.fail_after(PATIENCE_S):
-                host = max(found, key=lambda one: len(one.hosted))
-                others = [one for one in found if one is not host]
-                if lies:
-                    forward = host.node.peer.server.forward
-
-                    async def lying(*args: Any) -> Any:
-                        y, output = await forward(*args)
-                        return -y, output
-
-                    host.node.peer.server.forward = lying  # type: ignore[method-assign]
-                    while host.hosted:
-                        await ask(found, host)
-                    await until(lambda: spread(others))
-                else:
-                    while sum(one.keeper.spot_checker.looks for one in others) < 8:
-                        await ask(found, host)
-                    assert host.hosted
-                    assert not any(one.keeper.spot_checker._strikes for one in others)
+                await script(host, others)
 
     virtual_time.run(main)
+
+
+@pytest.mark.trio
+@pytest.mark.sampled
+@pytest.mark.parametrize("fault", [*FAULTS.values(), Fault(y=torch.neg)])
+def test_the_experts_of_a_faulty_host_continue_from_before_the_fault(fault: Fault) -> None:
+    async def script(host: Keeping, others: list[Keeping]) -> None:
+        server = host.node.peer.server
+        sound = {uid: expert.hosted.version for uid, expert in server.experts.items()}
+        resumed = {}
+        for one in others:
+            one.keeper.on_continued = lambda uid, _, version: resumed.update({uid: version})
+        inject(server, fault)
+        while host.hosted or not spread(others):
+            await step(others)
+        assert resumed.keys() == sound.keys()
+        affected = sorted(sound)[: 1 if fault.has_one_expert else None]
+        assert all(0 < resumed[uid] <= sound[uid] for uid in affected)
+        for one in others:
+            assert [row["peer_id"] for row in one.keeper.accusing.suspects()] == [str(host.node.me)]
+
+    play(script)
+
+
+@pytest.mark.trio
+def test_an_oversized_gradient_is_dropped_and_confirmed_without_backups_or_a_second_trainer() -> (
+    None
+):
+    async def script(host: Keeping, others: list[Keeping]) -> None:
+        is_faulty = [uid in host.hosted for uid in UIDS]
+        inject(host.node.peer.server, FAULTS["huge gradient"])
+        assert [gradient is None for gradient in await step(others[:1])] == is_faulty
+        await until(lambda: spread(others) and not host.hosted)
+        assert not any(one.keeper.core.lost for one in others)
+
+    play(script, keepers=0)
+
+
+@pytest.mark.trio
+def test_a_false_accuser_takes_no_expert_from_a_host_with_another_precision() -> None:
+    async def script(host: Keeping, others: list[Keeping]) -> None:
+        hosted = host.hosted
+        witness, accuser = sorted(others, key=lambda one: len(hosted & one.keeper.kept.keys()))
+        inject(host.node.peer.server, BFLOAT16)
+        accuse_falsely(accuser.keeper)
+        while not witness.keeper.accusing.core.accusers(host.node.me):
+            await step(others)
+        looks = witness.keeper.spot_checker.looks
+        for _ in range(4):
+            await step(others)
+        assert witness.keeper.spot_checker.looks > looks
+        assert not witness.keeper.spot_checker.standing.has_strikes(host.node.me)
+        assert not witness.keeper.accusing.suspects()
+        assert "unconfirmed" in witness.keeper.accusing.warnings()[0]
+        assert host.hosted == hosted
+
+    play(script)

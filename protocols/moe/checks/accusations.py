@@ -108,11 +108,10 @@ class Accusations:
         )
 
     def is_accused_here(self, host: PeerID) -> bool:
-        """Any thread may call it."""
         return host in self._charges.get(self._me, ())
 
-    def is_settled(self, host: PeerID) -> bool:
-        """Tell whether further checks of a host by this node would change nothing."""
+    def is_faulty(self, host: PeerID) -> bool:
+        """Tell whether this node has accused a host, or excludes it. Any thread may call it."""
         return host in self.excluded or self.is_accused_here(host)
 
     def unconfirmed(self, members: Collection[PeerID]) -> list[PeerID]:

@@ -12,7 +12,11 @@ from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from murmura.moe.huggingface.rows import _CODECS, RowCodec, Rows
+from murmura.moe.recompute import judge
+from murmura.moe.samples import Source
+from murmura.moe.server import build_expert
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.moe.checks.standing import Verdict
 from murmura.protocols.moe.layer_calls import BackwardPass, LayerCall, Microbatch
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.swarm.averaging.codecs import CODECS
@@ -21,6 +25,7 @@ from murmura.swarm.hosting.errors import StepInterruptedError
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.tensors.wire import to_wire
+from testkit.attacks.experts import BFLOAT16, FAULTS, inject
 from testkit.moe.huggingface.team import error_of, plain_run, play
 from testkit.moe.nodes import PATIENT, in_thread
 
@@ -102,9 +107,6 @@ def test_a_pass_blames_a_wrong_answer_and_waits_for_the_next_host(run):
         y, _ = await in_thread(team.client.forward, 0, rows)
         assert error_of(y, sum(team.expert(i).hosted.module(rows.x) for i in (1, 3)) / 2) < 0.03
         assert set(team.nodes[0].guard.faults()) == {team.nodes[2].me}
-        answered, x = team.checker.answered.call_args.args
-        assert answered.uid == team.expert(3).uid
-        assert error_of(answered.y, team.expert(3).hosted.module(x)) < 0.03
 
     play(run, script)
 
@@ -197,3 +199,61 @@ def test_any_body_is_decoded_or_blamed_on_its_sender(data):
         assert torch.cat([found.weights, found.x, found.grad_y]).isfinite().all()
     with suppress(RemoteProtocolError):
         assert codec.result_untrusted(body, sent).values.isfinite().all()
+
+
+async def sampled_passes(team, rows, grad_y):
+    """Return the gradients of a call to the last node, and its sample of each direction."""
+    _, versions = await in_thread(team.client.forward, 0, rows)
+    gradients = await in_thread(
+        team.client.backward, 0, replace(rows, grad_y=grad_y), versions, Microbatch(0.0, 0)
+    )
+    drawn = team.samples.take(Source(team.expert(3).uid, team.nodes[2].me, 1))
+    return gradients, [each.last for each in drawn]
+
+
+def verdicts(team, samples, *states):
+    uid, row = team.expert(3).uid, team.expert(3).row
+    module = team.architecture.build_expert(uid)
+    copy = build_expert(uid, module, team.run.optimizer, row=row, generation=1)
+    return judge(copy.hosted, states or [team.expert(3).hosted.snapshot()], samples)
+
+
+def test_each_fault_fails_its_check_and_only_an_oversized_gradient_is_dropped(run):
+    async def script(team):
+        torch.manual_seed(0)
+        rows = team.rows(0, 3)
+        for name, fault in FAULTS.items():
+            repair = inject(team.nodes[2].peer.server, fault)
+            (grad_x, _), samples = await sampled_passes(team, rows, rows.x.flip(0))
+            repair()
+            forward = Verdict.WRONG if name == "skipped expert" else Verdict.RIGHT
+            assert verdicts(team, samples) == [forward, Verdict.WRONG], name
+            assert bool(team.samples.oversized) == (name == "huge gradient")
+            assert grad_x.abs().max() < 100
+        _, (_, sample) = await sampled_passes(team, rows, rows.x.flip(0))
+        negated = replace(sample, grad_weights=-sample.grad_weights)
+        assert verdicts(team, [sample, negated]) == [Verdict.RIGHT, Verdict.WRONG]
+
+    play(run, script)
+
+
+def test_rounding_and_a_stale_backup_fail_no_check(run):
+    """The only row that can be sampled shares its int8 block with a far larger one."""
+
+    async def script(team):
+        inject(team.nodes[2].peer.server, BFLOAT16)
+        rows = team.rows(2, 3)
+        rows.choices[0, 0] = 0
+        rows.x[0] /= 30
+        _, samples = await sampled_passes(team, rows, rows.x.flip(1))
+        assert verdicts(team, samples) == [Verdict.RIGHT] * 2
+        hosted = team.expert(3).hosted
+        stale = hosted.snapshot()
+        hosted.move(hosted.flat.clone())
+        _, samples = await sampled_passes(team, team.rows(0, 3), rows.x)
+        hosted.move(hosted.flat.clone())
+        assert verdicts(team, samples, stale) == [Verdict.UNCLEAR] * 2
+        assert verdicts(team, samples, stale, hosted.snapshot()) == [Verdict.UNCLEAR] * 2
+        assert not team.samples.oversized
+
+    play(run, script, owners=(0, 1, 2, 2))

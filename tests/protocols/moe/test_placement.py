@@ -14,6 +14,7 @@ from murmura.protocols.moe.events import (
     AnswerHandOver,
     Create,
     Drop,
+    Excluded,
     FindSnapshots,
     FoundFalse,
     HandedOver,
@@ -130,6 +131,22 @@ def test_who_finds_out_that_a_host_answers_wrongly_takes_its_experts_over() -> N
     assert_each_has_one_host(w)
     w.run(DISTRUST_S)
     assert false.name in finder.core.membership.up
+
+
+def test_the_members_divide_the_experts_of_an_excluded_host_which_takes_none_back() -> None:
+    w = world()
+    w.run(30)
+    false = w.nodes[PeerID(b"n2")]
+    count = len(false.experts)
+    for node in w.nodes.values():
+        node.doubted[false.name] = math.inf
+        node.core.handle(Excluded(w.now_s, false.name, w.now_s + 100))
+    w.run(30)
+    assert sum(node.core.adopted for node in w.nodes.values()) == count
+    assert not false.experts
+    assert_each_has_one_host(w)
+    w.run(80)
+    assert not false.core.membership.excluded
 
 
 def test_a_draining_node_hands_everything_over_before_it_leaves() -> None:

@@ -1,0 +1,50 @@
+"""Whole nodes name a faulty expert host, and finish without its experts' faulty steps."""
+
+import pytest
+
+from testkit.attacks.experts import FAULTS, inject
+from testkit.world.kinds import KINDS, Run
+from testkit.world.world import play
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize(
+    ("kind", "fault"), [("moe", "negated gradient"), ("moe, byte model", "30% noise")]
+)
+def test_status_names_a_faulty_host_and_the_others_finish(kind, fault):
+    async def scenario(world):
+        nodes = a, faulty, c = await Run(world, KINDS[kind]).start(a="", b="", c="")
+        await world.until(lambda: a.step >= 8)
+        server = faulty.mode._peer.server
+        inject(server, FAULTS[fault])
+        await world.until(lambda: not server.hosted, 3 * a.mode._spec.snapshot_every_s + 10)
+        for node in (a, c):
+            status = " ".join((await node.murmura("status")).stdout.split())
+            assert f"b ({faulty.peer_id}): its experts return wrong results; it may host" in status
+        assert "test its device" in " ".join(faulty.progress.warnings)
+        await faulty.kill()
+        faulty.start()
+        await world.until(lambda: all(node.progress.finished for node in nodes))
+        assert not faulty.mode._peer.server.hosted, "a restart does not end the exclusion"
+        assert "continued from an older backup" in " ".join(a.progress.warnings)
+        assert not world.errors
+
+    play(scenario)
+
+
+def test_a_faulty_host_does_not_train_on_while_the_others_lack_room():
+    async def scenario(world):
+        run = Run(world, KINDS["moe, full machines"])
+        a, faulty, c = await run.start(a="", b="", c="")
+        await world.until(lambda: a.step >= 6)
+        inject(faulty.mode._peer.server, FAULTS["no backward pass"])
+        await world.until(lambda: "another one must join" in str(a.progress.waiting_for), 60)
+        trained = faulty.progress.samples_trained
+        assert not await world.within(30, lambda: faulty.progress.samples_trained > trained)
+        assert "found faulty" in faulty.progress.waiting_for
+        await run.join(world.node("d"), a)
+        await world.until(lambda: a.progress.finished and c.progress.finished, 300)
+        assert not faulty.mode._peer.server.hosted
+
+    play(scenario)
