@@ -20,6 +20,7 @@ Failure = Literal[
     "damaged_results",
     "failed_exports",
     "lost_on_leave",
+    "honest_blamed",
 ]
 FAILURES: Final = get_args(Failure)
 

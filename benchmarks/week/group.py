@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import shutil
 import string
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, Literal, get_args
 
@@ -40,6 +41,9 @@ class Group:
         self.to_undo: list[tuple[Node, str]] = []
         """The commands that end an exclusion."""
         self.has_lost_disk = False
+        self.faulty: Node | None = None
+        """The one member that has computed wrongly, at any time."""
+        self.device_repairs = ExitStack()
         self.editions: dict[Node, int] = {}
         """How often each member has corrected its own data."""
         self._lines: dict[Node, str] = {}
@@ -135,6 +139,7 @@ class Group:
         """End every fault, and replace those who have left. Does not wait for the recovery."""
         self.world.internet.partition()
         self.world.disks.full.clear()
+        self.device_repairs.close()
         if self.relay and not self.relay.is_running:
             self.relay.start()
         for node in self.rng.sample(self.members, len(self.members)):

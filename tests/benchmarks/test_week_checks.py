@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from benchmarks.week.findings import FAILURES
-from benchmarks.week.plans import Pair, Plan, plan_of
+from benchmarks.week.plans import Pair, Plan
 from benchmarks.week.week import play_week
 from murmura.node.errors import NodeError
 from murmura.swarm.export import single_file
@@ -15,6 +15,7 @@ from murmura.swarm.hosting.progress import advance
 from murmura.swarm.mode import Handover
 
 GOSSIP = Plan("gossip", "guests", progress=0.5)
+MIXTURE = Plan("moe", "guests")
 
 
 def during(first, second, plan=GOSSIP, **timing):
@@ -80,6 +81,7 @@ BUGS = {
         during("leave", "leave", Plan("moe, full machines", "guests")),
         {"node.daemon.handlers.replacing._hand_over": no_handover},
     ),
+    "honest_blamed": (MIXTURE, {"moe.recompute.is_far": lambda *_: True}),
 }
 ROUTED = Plan("routed", "relay")
 SHARDED = Plan("collective, shards", "guests")
@@ -115,7 +117,17 @@ def test_an_injected_bug_is_caught(monkeypatch, failure):
 @pytest.mark.slow
 def test_a_wait_that_passes_for_work_is_caught(monkeypatch):
     monkeypatch.setattr("murmura.moe.layer_client.mark_waiting", advance)
-    assert "false_health_reports" in play_week(plan_of(6008), seed=6008).failures
+    plan = Plan(
+        kind="moe, full machines",
+        setup="job",
+        in_training=(
+            Pair("allowance", "full_disk", gap_s=2.0, in_recovery=False, lasts_s=80.0),
+            Pair("ban", "kill", gap_s=25.0, in_recovery=False, lasts_s=5.0),
+        ),
+        after_the_end=(Pair("leave", "leave", gap_s=25.0, in_recovery=False, lasts_s=5.0),),
+        progress=0.3,
+    )
+    assert "false_health_reports" in play_week(plan, seed=6008).failures
 
 
 @pytest.mark.slow
@@ -133,3 +145,10 @@ def test_a_faster_member_gets_a_seat_in_a_full_group():
     findings = play_week(Plan("collective, seats", "guests"), seed=0)
     assert not findings.failures
     assert findings.counts["seconds_of_seat_changes"]
+
+
+@pytest.mark.slow
+def test_a_faulty_host_is_named_and_the_run_survives_a_further_failure():
+    findings = play_week(during("faulty_host", "kill", MIXTURE, gap_s=30), seed=0)
+    assert not findings.failures
+    assert findings.counts["faulty_hosts_named"]

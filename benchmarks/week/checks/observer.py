@@ -7,6 +7,7 @@ from typing import Final
 
 import trio
 
+from benchmarks.week.checks.blame import check_blame
 from benchmarks.week.checks.health import LOOK_S, Health
 from benchmarks.week.checks.losses import Losses
 from benchmarks.week.checks.results import Results
@@ -35,6 +36,7 @@ class Observer:
             self.health.look()
             self.losses.look()
             self.routed.look()
+            check_blame(self._group)
 
     def forget(self, node: Node) -> None:
         """Call before an event deletes what a node has stored."""

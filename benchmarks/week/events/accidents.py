@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from benchmarks.week.events.scene import InapplicableError, Scene
+from benchmarks.week.faulty_hosts import faults_of
 from testkit.world.inputs import SHARDS
 from testkit.world.internet import DELAY_S
 from testkit.world.node import Node
@@ -66,6 +67,15 @@ async def service_crash(scene: Scene) -> None:
     node = scene.pick(each for each in scene.group.online() if each.run and each.services())
     assert node.run is not None
     node.crash(rng.choice([node.run.mode, rng.choice(node.services())]))
+
+
+async def faulty_host(scene: Scene) -> None:
+    """A week has at most one such member, because two could confirm each other's accusations."""
+    group = scene.group
+    hosts = {n: faults for n in group.active() if (faults := faults_of(n)) and faults.is_host(n)}
+    node = group.faulty = scene.pick(each for each in hosts if group.faulty in (None, each))
+    group.device_repairs.close()
+    group.device_repairs.callback(hosts[node].inject(node, group.rng))
 
 
 async def relay_outage(scene: Scene) -> None:

@@ -9,6 +9,7 @@ from typing import Final
 
 from benchmarks.week.events import accidents, members, owner
 from benchmarks.week.events.scene import Scene
+from benchmarks.week.faulty_hosts import HOST_FAULTS
 from benchmarks.week.group import SETUPS, Setup
 from testkit.world.kinds import Kind
 
@@ -42,6 +43,7 @@ EVENTS: Final = {
     "partition": Event(accidents.partition, weight=3),
     "full_disk": Event(accidents.full_disk, weight=2),
     "service_crash": Event(accidents.service_crash, weight=2),
+    "faulty_host": Event(accidents.faulty_host, weight=8, modes=tuple(HOST_FAULTS)),
     "relay_outage": Event(accidents.relay_outage, weight=3, setups=("relay",)),
     "missing_shards": Event(accidents.missing_shards, weight=4, data="shards"),
     "deleted_cache": Event(accidents.deleted_cache, weight=3, data="shards"),
