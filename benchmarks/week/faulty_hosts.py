@@ -6,12 +6,19 @@ import logging
 import random
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
+from unittest import mock
 
-from testkit.attacks import experts
+from murmura.protocols.pipeline.audits import disputes
+from testkit.attacks import experts, stages
+from testkit.world.faulty_stages import set_fault
 from testkit.world.node import Node
 
 log = logging.getLogger(__name__)
+
+_SUSPENSION_S: Final = 60.0
+"""Of a stage's host. A week's runs take minutes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,7 +43,32 @@ def _blamed_for_experts(node: Node) -> list[str]:
     return [row["peer_id"] for row in placing.accusing.suspects()] if placing else []
 
 
+def _inject_into_stage(node: Node, rng: random.Random) -> Callable[[], None]:
+    name = rng.choice(list(stages.FAULTS))
+    log.info("the stage of %s turns faulty: %s", node, name)
+    mock.patch.object(disputes, "SUSPENSION_S", _SUSPENSION_S).start()
+    set_fault(node, stages.FAULTS[name])
+    return partial(set_fault, node, stages.SOUND)
+
+
+def _blamed_for_stages(node: Node) -> list[str]:
+    if (audits := node.mode._audits) is None:
+        return []
+    accused = (each.finding for each in audits.core.accusations)
+    return [str(each.subject.host) for each in (*accused, *audits.core.suspensions)]
+
+
+def awaits_faulty_host(node: Node) -> bool:
+    """Tell whether a pipeline is halted by an accusation, or may lack the host that it has suspended."""
+    return bool(node.mode and node.mode.name == "pipeline" and _blamed_for_stages(node))
+
+
 HOST_FAULTS: Final = {
+    "pipeline": HostFaults(
+        is_host=lambda node: bool(node.mode.parts()),
+        inject=_inject_into_stage,
+        blamed=_blamed_for_stages,
+    ),
     "moe": HostFaults(
         is_host=lambda node: bool(node.mode._peer and node.mode._peer.server.hosted),
         inject=_inject_into_experts,

@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from benchmarks.week.checks.holdings import SPLIT_MODES, live_versions, revision_of
+from benchmarks.week.faulty_hosts import awaits_faulty_host
 from benchmarks.week.group import MEMBERS_MIN, Group
 from murmura.node.daemon.monitoring.status import unhealthy_reasons
 from murmura.node.daemon.participation.participation import Participation
@@ -78,7 +79,7 @@ class Health:
         run = node.run
         if run is None or any(revision_of(each.run) != revision_of(run) for each in side):
             return False
-        if group.waits_for_room(node):
+        if group.waits_for_room(node) or any(map(awaits_faulty_host, side)):
             return False
         if run.mode in SPLIT_MODES:
             is_whole = side == group.active() == group.members and len(side) >= MEMBERS_MIN

@@ -16,6 +16,8 @@ from testkit.world.node import Node
 
 log = logging.getLogger(__name__)
 
+_FAULT_S: Final = 120.0
+"""A device stays faulty until it is noticed, or for this long."""
 _EXCHANGE_WAIT_S: Final = 20.0
 
 
@@ -76,6 +78,9 @@ async def faulty_host(scene: Scene) -> None:
     node = group.faulty = scene.pick(each for each in hosts if group.faulty in (None, each))
     group.device_repairs.close()
     group.device_repairs.callback(hosts[node].inject(node, group.rng))
+    await group.world.within(
+        _FAULT_S, lambda: group.findings.counts["faulty_hosts_named"] or node.progress.finished
+    )
 
 
 async def relay_outage(scene: Scene) -> None:

@@ -58,8 +58,10 @@ class AuditReport:
 
     @property
     def warnings(self) -> Iterator[str]:
-        for each in self.core.suspensions:
-            if each.subject.host != self.context.me:
+        """The last suspension stays after its end, because it explains why steps were repeated."""
+        in_force = self.core.suspensions
+        for each in in_force or self.core.disputes.suspensions[-1:]:
+            if each.subject.host != self.context.me or not in_force:
                 yield f"{each.subject.host.short} {self._suspension(each)}"
         for stage, audit in enumerate(self.core.stages):
             if audit.obstacle and (audit.misses >= _MISSES_SHOWN or self.core.is_settled):
@@ -100,13 +102,16 @@ class AuditReport:
 
     def _suspension(self, suspension: Suspension) -> str:
         subject = suspension.subject
-        state = f"suspended for {duration(self._remaining_s(suspension))} more"
         if self.context.is_expelled(subject.host):
-            state = "banned"
-        returns = "has returned" if is_undone(suspension, self.core.situation.record) else "returns"
+            state = "is banned"
+        elif suspension in self.core.suspensions:
+            state = f"is suspended for another {duration(self._remaining_s(suspension))}"
+        else:
+            state = "was suspended"
+        goes = "went" if is_undone(suspension, self.core.situation.record) else "goes"
         return (
-            f"computed stage {subject.stage} wrongly in step {subject.step + 1:,}, and is {state};"
-            f" the run {returns} to step {suspension.audited_step:,}"
+            f"computed stage {subject.stage} wrongly in step {subject.step + 1:,}, and {state};"
+            f" the run {goes} back to step {suspension.audited_step:,}"
         )
 
     def _accusation(self, accusation: Statement) -> str:
