@@ -279,6 +279,8 @@ class Progress:
     """Training has diverged; `problems` has the details."""
     warnings: tuple[str, ...] = ()
     """Advice that does not make the node unhealthy."""
+    disputed: bool = False
+    """A host is accused of wrong results, so even the last step may be undone."""
 
 
 class Mode(Protocol):

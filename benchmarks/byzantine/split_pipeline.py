@@ -30,6 +30,7 @@ ROUNDS_MAX: Final = 3
 _STAGES: Final = 3
 _BATCH: Final = 4
 _STEPS: Final = 18
+_MIXED_STEPS: Final = 30
 _LAYER_S: Final = 0.6
 """A round of copies then has about four steps."""
 _NO_FAULT: Final = "no fault"
@@ -153,7 +154,7 @@ async def _start(case: Case, inputs: Inputs, world: World) -> list[Node]:
         mock.patch.multiple(rounds, AUDIT_ROUNDS=1, INTERVAL_S=0.0).start()
     for node in nodes:
         node.layer_s = _LAYER_S
-    tokens = _STEPS * _BATCH * CONTEXT
+    tokens = (_MIXED_STEPS if case.fault == _MIXED else _STEPS) * _BATCH * CONTEXT
     text = await owner.output(
         f"new {inputs.text} --model {inputs.base} --lora 8 --stages {_STAGES} --context {CONTEXT}"
         f" --batch {_BATCH} --tokens {tokens} --lr 0.003"

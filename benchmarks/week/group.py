@@ -21,6 +21,7 @@ from testkit.world.world import World
 Setup = Literal["team", "job", "relay", "guests"]
 """Members follow a queue, exit with an export, connect through a relay, or need to be admitted."""
 SETUPS: Final[tuple[Setup, ...]] = get_args(Setup)
+_DISPUTE_S: Final = 120.0
 MEMBERS_MIN: Final = 3
 MEMBERS_MAX: Final = 5
 
@@ -46,6 +47,7 @@ class Group:
         self.device_repairs = ExitStack()
         self.editions: dict[Node, int] = {}
         """How often each member has corrected its own data."""
+        self._disputed_s: dict[Node, float] = {}
         self._lines: dict[Node, str] = {}
 
     async def start(self) -> None:
@@ -157,12 +159,22 @@ class Group:
             await node.stop()
         elif node.is_paused:
             await node.murmura("resume")
+        elif self._is_left_disputed(node):
+            await node.murmura("resume --force")
         elif self.has_lost_disk and "resume --force" in str(node.progress):
             await self._force(node)
         elif self._needs_invite(node) and (hosts := [n for n in self.online() if n.run]):
             await node.stop()
             await self._join(node, hosts[0])
         self.bring_back(node, stays=stays)
+
+    def _is_left_disputed(self, node: Node) -> bool:
+        """Operators dismiss an accusation that no member can confirm, since the host is repaired."""
+        if "to decide an accusation" not in str(node.progress.waiting_for):
+            self._disputed_s.pop(node, None)
+            return False
+        since_s = self._disputed_s.setdefault(node, trio.current_time())
+        return node is not self.faulty and trio.current_time() > since_s + _DISPUTE_S
 
     async def _force(self, node: Node) -> None:
         """Follow the advice in a node's status, which may be meant for another member."""

@@ -26,13 +26,15 @@ class LostMajority:
     def __init__(self) -> None:
         self._over: set[Member] = set()
 
-    def back(self, record: Record, peer: PeerID, incarnation: int) -> bool:
+    def back(
+        self, record: Record, peer: PeerID, incarnation: int, suspended: Collection[PeerID] = ()
+    ) -> bool:
         """Record that a peer returned with this incarnation. Return whether the record's other members are no longer a quorum."""
         member = record.view.find(peer)
         if member is None or member.incarnation == incarnation:
             return False
         self._over = {m for m in record.members if m in self._over} | {member}
-        living = [m.peer for m in record.members if m not in self._over]
+        living = [m.peer for m in record.members if m not in self._over and m.peer not in suspended]
         return not record.view.is_quorum(living)
 
 

@@ -394,6 +394,7 @@ class PipelineMode:
             waiting_for=self._waiting_for(ledger) if ledger is not None else None,
             resting=peer is not None and self._is_resting(peer),
             diverged=bool(diverged),
+            disputed=self._is_disputed,
             warnings=(*self._superseded.warnings, *(audits.warnings if audits else ())),
             problems=tuple(
                 filter(

@@ -114,6 +114,35 @@ def test_a_crash_of_all_members_keeps_neither_the_fault_nor_its_host(sound_model
     assert play(scenario) == sound_model
 
 
+def test_a_member_may_restart_before_a_suspended_leader_is_evicted():
+    async def scenario(world):
+        _, (leader, *others) = await start(world)
+        set_fault(leader, NEGATED)
+        await world.until(lambda: named(others[0], "suspensions"))
+        await trio.sleep(1.1)
+        await others[0].kill()
+        others[0].start()
+        await world.until(lambda: all(node.step == 1 for node in others), 200)
+
+    play(scenario)
+
+
+def test_a_disputed_last_step_is_not_final_on_a_member_that_is_left_alone():
+    async def scenario(world):
+        _, (owner, faulty) = await start(world, TWO, stages=2)
+        set_fault(faulty, NEGATED)
+        await world.until(lambda: named(owner, "accusations"))
+        await trio.sleep(10)
+        assert owner.step == 10
+        await faulty.kill()
+        await owner.kill()
+        assert "may be damaged" in str((await exported(owner))["warnings"])
+        owner.start()
+        assert not await world.within(60, lambda: owner.progress.finished)
+
+    play(scenario)
+
+
 def test_a_run_returns_to_a_compact_copy():
     async def scenario(world):
         mock.patch("murmura.protocols.pipeline.copies.core.EXACT_ROUND_S", 0).start()

@@ -12,6 +12,7 @@ from typing import Any
 
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.paths import Paths
+from murmura.node.modes import info_of
 from murmura.node.stored.exports.collected import CollectedModel
 from murmura.node.stored.exports.destination import guard_for
 from murmura.node.stored.exports.options import (
@@ -161,6 +162,7 @@ def export_runs(
             f"this is step {facts['step']:,} of {spec.training.steps:,}, not the final model;"
             " `murmura run` resumes the run or catches up with its peers"
         )
+    warnings += info_of(spec.mode).stored_doubts(folder, spec, facts["step"])
     credited = () if abandoned else read_ledger(folder).entries  # of the surviving lineage
     is_scored = not (best or abandoned or options.merge == "original")
     answers = stored_answers(folder, spec, facts["step"]) if is_scored else None

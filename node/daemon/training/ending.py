@@ -168,7 +168,7 @@ class Ending:
 
     def _lacks_members(self, live: Progress) -> bool:
         """Members with whole models finish by themselves, once they have compared them."""
-        if live.finished or live.diverged:
+        if live.finished or live.diverged or live.disputed:
             return False
         is_at_end = self._record is not None and live.step == self._run.training.steps
         return not live.in_run or (self._is_divided and is_at_end)

@@ -80,7 +80,7 @@ class Audits:
         initial = (StageAudit(settings.first_step),) * settings.stages
         self.stages = stored.stages if len(stored.stages) == settings.stages else initial
         self.situation = situation
-        self.disputes = Disputes(me, stored)
+        self.disputes = Disputes(stored)
         self.accusations: list[Statement] = []
         """The open ones."""
         self.suspensions: list[Suspension] = []
@@ -140,7 +140,7 @@ class Audits:
     @property
     def report(self) -> Report:
         situation = self.situation
-        findings = [*self.disputes.own_findings(situation.unix_s, situation.record)]
+        findings = [*self.disputes.own_findings(self._me, situation.unix_s, situation.record)]
         findings += [finding for _, finding in self._results.values()]
         report = Report(term=self._term, findings=tuple(dict.fromkeys(findings))[:FINDINGS_MAX])
         if not self._leads:

@@ -60,10 +60,9 @@ def is_undone(item: Finding | Suspension, record: Record) -> bool:
 
 
 class Disputes:
-    def __init__(self, me: PeerID, stored: AuditState) -> None:
+    def __init__(self, stored: AuditState) -> None:
         self.statements = list(stored.statements)
         self.suspensions = list(stored.suspensions)
-        self._me = me
 
     def hear(self, peer: PeerID, finding: Finding) -> None:
         """Keep a member's accusation or dismissal. A host has no say in its own case."""
@@ -128,9 +127,9 @@ class Disputes:
         due = (each.audited_step for each in self.suspensions if not is_undone(each, record))
         return min(due, default=None)
 
-    def own_findings(self, now_unix_s: float, record: Record) -> Iterator[Finding]:
+    def own_findings(self, me: PeerID, now_unix_s: float, record: Record) -> Iterator[Finding]:
         """Yield what this node tells the other members."""
-        yield from (each.finding for each in self.statements if each.peer == self._me)
+        yield from (each.finding for each in self.statements if each.peer == me)
         for each in self.in_force(now_unix_s, record):
             yield Finding(each.subject, "confirmed", each.audited_step)
 

@@ -64,9 +64,13 @@ class AuditReport:
             if each.subject.host != self.context.me or not in_force:
                 yield f"{each.subject.host.short} {self._suspension(each)}"
         for stage, audit in enumerate(self.core.stages):
-            if audit.obstacle and (audit.misses >= _MISSES_SHOWN or self.core.is_settled):
+            is_final = self.core.is_settled and audit.step + 1 < self.context.run.training.steps
+            if is_final or audit.misses >= _MISSES_SHOWN:
                 since = f" after step {audit.step:,}" if audit.step else ""
-                yield f"stage {stage} is not audited{since}: {_OBSTACLES[audit.obstacle]}"
+                reason = (
+                    _OBSTACLES[audit.obstacle] if audit.obstacle else "the last audit did not end"
+                )
+                yield f"stage {stage} is not audited{since}: {reason}"
 
     def status(self, outcomes: Mapping[Outcome, int]) -> dict[str, Any]:
         """Return the keys for the mode's status section."""

@@ -28,6 +28,7 @@ class Member(Protocol):
     ledger: Ledger
     draining: bool
     settings: LedgerSettings
+    suspended: frozenset[PeerID]
 
 
 class Rollback:
@@ -80,7 +81,7 @@ class Rollback:
     def _meet_back(self, peer: PeerID, back: Back, record: Record) -> None:
         """Tell a returning node that the run is in progress, if it has a majority. Roll back if it can never regain one."""
         self._lost.back(peer, {claim.stage for claim in back.claims})
-        if self._lost_majority.back(record, peer, back.incarnation):
+        if self._lost_majority.back(record, peer, back.incarnation, self._member.suspended):
             if not self._member.draining:
                 self.due.set()
         elif not self._member.ledger.lacks_majority:

@@ -52,7 +52,7 @@ def test_a_lasting_fault_is_undone_and_a_liar_evicts_nobody(seed):
     play_liar(seed)
 
 
-def repeat_as_own(self, now_unix_s, record):
+def repeat_as_own(self, me, now_unix_s, record):
     return (each.finding for each in self.statements)
 
 
