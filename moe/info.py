@@ -144,10 +144,10 @@ INFO: Final = ModeInfo(
         Metric(
             key="answers_looked_at",
             counts=True,
-            help="Spot checks of expert outputs.",
+            help="Checks of experts' outputs and gradients.",
         ),
         Metric(
-            key="hosts_found_false", counts=True, help="Hosts whose experts returned wrong outputs."
+            key="hosts_found_false", counts=True, help="Hosts whose experts returned wrong results."
         ),
         Metric(key="steps_failed", counts=True, help="Abandoned batches."),
         Metric(
