@@ -19,11 +19,12 @@ import torch
 import transformers
 import trio
 
-from benchmarks.byzantine.split_moe_model import CONTEXT, Inputs, write_inputs
+from benchmarks.byzantine.split_model import CONTEXT, Inputs, write_inputs
 from murmura.moe.samples import Samples
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.checks.standing import Standing, Verdict
 from testkit.attacks.experts import BFLOAT16, FAULTS, accuse_falsely, inject
+from testkit.swarm.export.gguf.exports import write_mixture
 from testkit.world.node import Node
 from testkit.world.processes import CURRENT
 from testkit.world.world import World, play
@@ -59,7 +60,8 @@ def measure(seed: int, work: Path) -> dict[str, object]:
     """Play all cases, and leave their logs and exports in `work`."""
     torch.set_num_threads(1)  # the simulations are forked
     transformers.logging.disable_progress_bar()
-    inputs = write_inputs(work.absolute(), seed)
+    write = partial(write_mixture, num_hidden_layers=2, num_experts=6)
+    inputs = write_inputs(work.absolute(), seed, write)
     plan = [_Case(_NO_FAULT, defended=True), _Case(_FALSE_ACCUSER, defended=True)]
     plan += [_Case(fault, defended) for fault in FAULTS for defended in (True, False)]
     cases = [_play(case, inputs, seed) for case in plan]

@@ -169,7 +169,7 @@ class StageRecutter:
             connected = await self._context.host.peers()
             others = [p for p in connected if p not in reports and not self._context.excludes(p)]
             reports |= await self._monitor.ask(others)
-        return reports
+        return {peer: each for peer, each in reports.items() if peer not in self._peer.suspended}
 
     async def _member_reports(self) -> dict[PeerID, Performance]:
         """A connected member must answer: replacing it by an older copy would lose steps."""

@@ -143,6 +143,19 @@ def test_a_disputed_last_step_is_not_final_on_a_member_that_is_left_alone():
     play(scenario)
 
 
+def test_a_recut_continues_from_the_audited_step_without_the_suspended_host():
+    async def scenario(world):
+        _, (owner, faulty, _) = await start(world)
+        set_fault(faulty, NEGATED)
+        await world.until(lambda: named(owner, "suspensions") and owner.step == 1)
+        await trio.sleep(10)
+        await owner.output("amend --recut")
+        await world.until(lambda: owner.run and owner.run.recut_hosts)
+        assert (len(owner.run.recut_hosts), owner.run.first_step) == (2, 1)
+
+    play(scenario)
+
+
 def test_a_run_returns_to_a_compact_copy():
     async def scenario(world):
         mock.patch("murmura.protocols.pipeline.copies.core.EXACT_ROUND_S", 0).start()

@@ -51,10 +51,12 @@ class _NoVerdictError(Exception):
 
 
 class Examiner:
-    """Args:
-    thread: Its `spare_bytes` is the memory for the layers.
-    text: Returns the run's data, if this node has that of a step.
-    nursery: Hosts the downloads of base weights.
+    """Examines one subject at a time.
+
+    Args:
+      thread: Its `spare_bytes` is the memory for the layers.
+      text: Returns the run's data, if this node has that of a step.
+      nursery: Hosts the downloads of base weights.
     """
 
     def __init__(

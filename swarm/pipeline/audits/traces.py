@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.formats import NIL, Format, plain
+from murmura.protocols.formats import NIL, plain, tagged
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.audits.messages import (
     SLOTS,
@@ -33,7 +33,7 @@ MICROBATCHES_SHOWN: Final = 2
 _EVIDENCE_MAX: Final = 4
 TRACES: Final = Rpc(
     "traces",
-    Format(TRACE_CALLS.decode_untrusted, TRACE_CALLS.encode),
+    tagged(TRACE_CALLS),
     NIL,
     timeout_s=120.0,
     rate_min=RATE_MIN,
@@ -63,8 +63,10 @@ def _digests(tensors: Tensors) -> tuple[bytes, ...]:
 
 
 class Traces:
-    """Args:
-    own_roots: Returns the hashes of the copies that this node has made of a stage and step.
+    """Serves this node's traces and evidence, and fetches those of others.
+
+    Args:
+      own_roots: Returns the hashes of the copies that this node has made of a stage and step.
     """
 
     def __init__(

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import logging
 import os
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import SpooledTemporaryFile
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.audits.messages import SLOTS, Slot
@@ -22,6 +23,9 @@ from murmura.swarm.calls import WireTensor
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor
 
 log = logging.getLogger(__name__)
+
+_CALLS_MAX: Final = 6
+"""Kept per microbatch, so that a trainer cannot fill the disk by repeating one."""
 
 Tensors: TypeAlias = Mapping[Slot, EncodedTensor]
 
@@ -48,6 +52,7 @@ class _Step:
         self.lengths: dict[int, int] = {}
         """Of the microbatches that are counted."""
         self._file = SpooledTemporaryFile(memory_bytes, dir=str(folder))  # noqa: SIM115 - see `close`
+        self._calls: Counter[int] = Counter()
         self._places: dict[int, dict[Slot, list[_Place]]] = {}
 
     def add(self, call: WorkCall, tensors: Tensors) -> None:
@@ -56,6 +61,9 @@ class _Step:
             return
         places: dict[Slot, list[_Place]] = {}
         self.lengths.pop(microbatch, None)
+        self._calls[microbatch] += 1
+        if self._calls[microbatch] > _CALLS_MAX:
+            return
         if call.kind == "backward":
             # With another input in each pass, a trainer could make a correct host sign a wrong trace.
             if _content(self.read(microbatch, "input")) != _content(tensors["input"]):

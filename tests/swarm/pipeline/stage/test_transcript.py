@@ -44,6 +44,13 @@ def test_a_host_has_no_trace_of_passes_with_different_inputs(tmp_path):
         assert transcript.read(1, 1, 0) is None
 
 
+def test_a_trainer_cannot_fill_the_disk_with_repeated_calls(tmp_path):
+    with closing(Transcript(1, tmp_path)) as transcript:
+        for _ in range(100):
+            add(transcript, 1, "forward", bytes(1000))
+        assert transcript._steps[1, 1]._file.tell() < 10_000
+
+
 def test_an_unwritable_disk_costs_only_the_trace(tmp_path):
     with closing(Transcript(1, tmp_path / "missing")) as transcript:
         transcript.chosen = 1
