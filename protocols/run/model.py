@@ -56,6 +56,7 @@ class ModelSettings(KindSettings):
     link: LinkSpec | None = None
     lora: LoraSpec | None = None
     base_bits: int = 32
+    mixture: MixtureSpec | None = None
     folder: str = ""
 
     def learns_from(self, data: DataSettings) -> bool:

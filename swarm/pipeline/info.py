@@ -12,7 +12,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
-from murmura.swarm.pipeline.audits.store import stored_doubts
+from murmura.swarm.pipeline.audits.state_file import stored_doubts
 from murmura.swarm.pipeline.planning.defaults import DEFAULT_TABLE
 from murmura.swarm.pipeline.planning.forecast import forecast
 from murmura.swarm.pipeline.planning.timing import estimate, stage_costs

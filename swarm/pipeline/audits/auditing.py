@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Final, assert_never
+from typing import Final, Protocol, assert_never
 
 import trio
 
@@ -34,8 +34,10 @@ from murmura.swarm.pipeline.audits.examining import Examiner
 from murmura.swarm.pipeline.audits.store import AuditStore
 from murmura.swarm.pipeline.audits.traces import TRACES, Traces
 from murmura.swarm.pipeline.copies.copying import Copying
-from murmura.swarm.pipeline.peer import PipelinePeer
+from murmura.swarm.pipeline.recovery.rollback import Member
+from murmura.swarm.pipeline.stage.hooks import PeerHooks
 from murmura.swarm.pipeline.stage.transcript import Transcript
+from murmura.swarm.pipeline.trainer.shell import TrainerShell
 from murmura.swarm.resources import Resources, interrupt_when_cancelled
 
 log = logging.getLogger(__name__)
@@ -52,6 +54,15 @@ AUDITS: Final = Rpc(
     limits=Limits(header_bytes_max=1 << 19, body_bytes_max=0, tensors_max=0),
 )
 """Members cast their reports. A call with nil returns the receiver's."""
+
+
+class Peer(Member, Protocol):
+    """The part of the peer's interface that audits use."""
+
+    hooks: PeerHooks
+    shell: TrainerShell
+
+    def knows(self, peer: PeerID) -> bool: ...
 
 
 def open_transcript(context: RunContext, resources: Resources) -> Transcript:
@@ -80,7 +91,7 @@ class Auditing:
         self,
         context: RunContext,
         resources: Resources,
-        peer: PipelinePeer,
+        peer: Peer,
         copying: Copying | None,
         store: AuditStore,
         *,

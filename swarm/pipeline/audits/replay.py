@@ -22,7 +22,7 @@ from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.learner.batch import sequence_losses
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.cut import Cut
-from murmura.swarm.pipeline.checks.comparison import joined_sample, sample_of
+from murmura.swarm.pipeline.stage.sample import joined_sample, sample_of
 from murmura.swarm.rehearsal.staged import RehearsingStage
 from murmura.swarm.state.tensor_file import TensorReader
 

@@ -3,25 +3,22 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-import torch
 from torch import Tensor
 
 from murmura.protocols.run import RunSpec
 from murmura.swarm.pipeline.transfer.boundary import coding_error
 
 FAR: Final = 0.2
-"""The tolerance, relative to a vector's norm. Machines that compute in bfloat16 are within 0.1."""
+"""The tolerance, relative to a vector's norm. Machines that compute in bfloat16 are mostly within 0.1."""
 FAR_TOKENS: Final = 0.02
 """The share of tokens that may be far off."""
 REROUTED_TOKENS: Final = 0.125
 """The same for a mixture, where rounding sends some tokens to another expert in every layer."""
 _SMALL_TOKEN: Final = 0.25
 """Relative to the mean norm. Smaller tokens, such as gradients near zero loss, get the tolerance of this size."""
-_SAMPLED_ELEMENTS: Final = 32
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +28,7 @@ class Tolerance:
 
     @classmethod
     def of(cls, run: RunSpec) -> Tolerance:
-        is_mixture = getattr(run.model, "mixture", None) is not None
+        is_mixture = run.model.mixture is not None
         return cls(
             math.hypot(FAR, coding_error(run)), REROUTED_TOKENS if is_mixture else FAR_TOKENS
         )
@@ -51,13 +48,3 @@ def deviation(one: Tensor, other: Tensor, far_tokens: float) -> float:
     typical = relative.kthvalue(len(relative) - int(far_tokens * len(relative))).values
     found = float(overall.maximum(typical))
     return found if math.isfinite(found + float(norms.norm())) else math.inf
-
-
-def sample_of(gradient: Tensor) -> Tensor:
-    """Return a view of a few evenly spaced elements of one parameter's gradient."""
-    return gradient.reshape(-1)[:: gradient.numel() // _SAMPLED_ELEMENTS + 1]
-
-
-def joined_sample(samples: Mapping[str, Tensor]) -> Tensor:
-    """Join the samples of a stage's parameters, by name, into one vector on the host."""
-    return torch.cat([samples[name] for name in sorted(samples)]).to("cpu", torch.float32)

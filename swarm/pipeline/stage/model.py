@@ -40,8 +40,8 @@ from murmura.swarm.hosting.schedule import exact_cos, learning_rate
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.learner.batch import sequence_losses
 from murmura.swarm.models.contract import StageModule
-from murmura.swarm.pipeline.checks.comparison import joined_sample, sample_of
 from murmura.swarm.pipeline.stage.activations import KeptForwards
+from murmura.swarm.pipeline.stage.sample import joined_sample, sample_of
 from murmura.swarm.pipeline.transfer.shapes import microbatches_of
 from murmura.swarm.rehearsal.staged import RehearsingStage
 

@@ -56,8 +56,8 @@ def test_a_pipeline_shows_its_stages_and_names_the_slow_member() -> None:
     report["services"]["pipeline"] |= STAGES
     report["network"]["names"] = {SLOW_PEER: "cellar\x1b"}
     assert list(status_lines(report))[3:7] == [
-        "stage 0    attic: layers 0-11, busy 40%, exists only once",
-        r"stage 1    cellar\x1b: layers 12-23, busy 40%, uploading 90%, 1 copy of step 40",
+        "stage 0    attic: layers 0-11, busy 40%, exists only once, not audited",
+        r"stage 1    cellar\x1b: layers 12-23, busy 40%, uploading 90%, 1 copy of step 40, not audited",
         r"bottleneck the link of cellar\x1b",
         "advice     use `murmura amend --recut`",
     ]

@@ -35,6 +35,7 @@ class Node:
     def __init__(self) -> None:
         self.settings = LedgerSettings(stages=2, microbatches=4, steps=100, silence_s=1.0)
         self.draining = False
+        self.suspended = frozenset()
         self.lost: list[int] = []
         self.ledger: Any = SimpleNamespace(
             record=RECORD, member=MEMBERS[2], leader_peer=A, lead=None, lacks_majority=False
