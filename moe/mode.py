@@ -50,6 +50,7 @@ from murmura.swarm.calls import Answer, Incoming, Refusal
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.gossip.peer import GOSSIP
+from murmura.swarm.hosting.errors import ClosedError
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.mode import (
     ExportRefusedError,
@@ -636,4 +637,7 @@ class MoeMode:
             self._outcome, self._trunk, self._wait_for_hosts, self._missing_experts
         )
         checkpoint = bool(options.get("checkpoint"))
-        return await exporting.write(path, ExportOptions.of(options), checkpoint=checkpoint)
+        try:
+            return await exporting.write(path, ExportOptions.of(options), checkpoint=checkpoint)
+        except* ClosedError as error:
+            raise ExportRefusedError("this node has stopped during the export") from error
