@@ -30,7 +30,7 @@ from murmura.moe.server import Expert
 from murmura.moe.snapshots import ExpertSnapshots
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
-from murmura.protocols.moe.checks.standing import STRIKES, Cause, Standing, Verdict
+from murmura.protocols.moe.checks.standing import CHECK_PAUSE_S, STRIKES, Cause, Standing, Verdict
 from murmura.protocols.moe.placement import TICK_S, Placement
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.swarm.calls import CALL_FAILURES
@@ -40,8 +40,6 @@ from murmura.swarm.state.transfer import Fetch, FetchError
 
 log = logging.getLogger(__name__)
 
-_PAUSE_S: Final = 5.0
-"""Between spot checks of one host."""
 _SHARE: Final = 0.01
 """Fraction of the compute thread's time for spot checks, which matters for large experts."""
 _AUDITS_MAX: Final = 2
@@ -127,7 +125,7 @@ class SpotChecker:
         self, source: Source, backups: Sequence[Held], drawn: Sequence[Drawn]
     ) -> None:
         pause_s = len(self._keeper.core.membership.capacities) * self._check_s / _SHARE
-        self._due_s[source.host] = trio.current_time() + max(_PAUSE_S, pause_s)
+        self._due_s[source.host] = trio.current_time() + max(CHECK_PAUSE_S, pause_s)
         states = [
             await self._resources.codec.run_own(tensors_of, held.snapshot, self._keeper.expected)
             for held in backups
@@ -205,7 +203,7 @@ class SpotChecker:
         """Return the responses of this node's next step, if it trains."""
         self.samples.take(source)
         self.samples.watched.add(source)
-        with trio.move_on_after(max(_PAUSE_S, self._keeper.core.snapshot_every_s)):
+        with trio.move_on_after(max(CHECK_PAUSE_S, self._keeper.core.snapshot_every_s)):
             while self._may_check(source) and not self.samples.has_gradient(source):  # noqa: ASYNC110 - another thread adds it
                 await trio.sleep(TICK_S)
         self.samples.watched.remove(source)

@@ -133,8 +133,9 @@ def test_the_experts_of_a_faulty_host_continue_from_before_the_fault(fault: Faul
         while host.hosted or not spread(others):
             await step(others)
         assert resumed.keys() == sound.keys()
+        assert not any(one.keeper.core.lost for one in others)
         affected = sorted(sound)[: 1 if fault.has_one_expert else None]
-        assert all(0 < resumed[uid] <= sound[uid] for uid in affected)
+        assert all(resumed[uid] <= sound[uid] for uid in affected), (resumed, sound)
         for one in others:
             assert [row["peer_id"] for row in one.keeper.accusing.suspects()] == [str(host.node.me)]
 

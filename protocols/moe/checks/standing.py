@@ -25,7 +25,8 @@ _FORGIVEN: Final = 0.1
 """Fraction of a strike that each correct response removes."""
 _ROUNDS: Final = 3
 """Of backups. A check that is older says nothing about the present."""
-_AUDIT_PAUSE_MIN_S: Final = 15.0
+CHECK_PAUSE_S: Final = 5.0
+"""Between spot checks of one host, however frequent its backups are."""
 
 Cause: TypeAlias = Literal["wrong", "unclear", "oversized", "accused"]
 """Why a host is audited."""
@@ -44,6 +45,8 @@ class Verdict(IntEnum):
 class _Host:
     strikes: float = 0.0
     struck_s: float = -math.inf
+    doubted_s: float = -math.inf
+    """The time of the last unclear check."""
     audited_s: dict[Cause, float] = field(default_factory=dict)
     right_s: list[float] = field(default_factory=lambda: [-math.inf, -math.inf])
     """The times of the last correct output and gradient."""
@@ -53,7 +56,7 @@ class Standing:
     """`round_s` is the interval between an expert's backups."""
 
     def __init__(self, round_s: float) -> None:
-        self._round_s = round_s
+        self._round_s = max(round_s, CHECK_PAUSE_S)
         self._hosts = defaultdict[PeerID, _Host](_Host)
 
     def record(self, host: PeerID, verdict: Verdict, now_s: float) -> bool:
@@ -61,7 +64,9 @@ class Standing:
         known = self._hosts[host]
         if verdict is Verdict.RIGHT:
             known.strikes = max(0.0, known.strikes - _FORGIVEN)
-        elif verdict is Verdict.WRONG:
+        elif verdict is Verdict.UNCLEAR:
+            known.doubted_s = now_s
+        else:
             known.strikes += 1
             known.struck_s = now_s
         if known.strikes <= STRIKES - 1:
@@ -81,7 +86,7 @@ class Standing:
     def start_audit(self, host: PeerID, cause: Cause, now_s: float) -> bool:
         """Return whether an audit may start, which costs as much traffic as two backups or more."""
         known = self._hosts[host]
-        pause_s = 0.0 if cause == "wrong" else max(self._round_s, _AUDIT_PAUSE_MIN_S)
+        pause_s = 0.0 if cause == "wrong" else self._round_s
         if now_s < known.audited_s.get(cause, -math.inf) + pause_s:
             return False
         known.audited_s[cause] = now_s
@@ -99,7 +104,8 @@ class Standing:
         A node without recent checks, as one that does not train, relies on those of the others.
         """
         sound_s = self.sound_until_s(host)
-        is_unchecked = sound_s < now_s - _ROUNDS * self._round_s
+        checked_s = max(sound_s, self._hosts[host].doubted_s)
+        is_unchecked = checked_s < now_s - _ROUNDS * self._round_s
         return stored_s <= sound_s or (is_unchecked and not (is_accused or self.has_strikes(host)))
 
     def expire(self, members: Collection[PeerID], now_s: float) -> None:

@@ -100,6 +100,8 @@ def test_a_backup_is_trusted_once_its_host_has_passed_later_checks_in_both_direc
 
     assert trusts(20.0), "this node makes no checks"
     assert not trusts(20.0, is_accused=True)
+    standing.record(HOST, Verdict.UNCLEAR, 10.0)
+    assert not trusts(20.0)
     standing.was_right(HOST, 25.0, is_backward=False)
     standing.was_right(HOST, 15.0, is_backward=True)
     standing.record(HOST, Verdict.WRONG, 26.0)
