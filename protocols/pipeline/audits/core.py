@@ -95,6 +95,8 @@ class Audits:
         self._term = stored.term
         self._audit: StepAudit | None = None
         self._chosen_step: int | None = None
+        self._overtaken_step: int | None = None
+        """The last step is chosen even during another audit, whose verdicts must still count."""
         self._examining: Subject | None = None
         self._results: dict[Subject, tuple[float, Finding]] = {}
         self._contradictions: Counter[PeerID] = Counter()
@@ -123,7 +125,7 @@ class Audits:
             return frozenset()
         subjects = [job.subject for job in self.jobs]
         subjects += [each.finding.subject for each in self.accusations]
-        steps = {self._chosen_step, self.step_max}
+        steps = {self._chosen_step, self._overtaken_step, self.step_max}
         steps.update(each.finding.audited_step for each in self.accusations)
         steps.update((each.step for each in self.stages), (each.step for each in subjects))
         return frozenset(step for step in steps if step is not None)
@@ -165,6 +167,7 @@ class Audits:
             case Received():
                 self._hear(event.now_s, event.peer, event.message)
             case StepChosen(now_s, record, before):
+                self._overtaken_step = self.jobs[0].subject.step if self.jobs else None
                 self._chosen_step = step = record.step - 1
                 self._audit = StepAudit(step, subjects_of(record, before), now_s + _AUDIT_S_MAX)
             case Examined():
@@ -188,7 +191,7 @@ class Audits:
             for each, step in zip(self.stages, shared, strict=True)
         )
         self._term = record.epoch
-        self._audit = self._chosen_step = None
+        self._audit = self._chosen_step = self._overtaken_step = None
         self._finished_s = math.inf
         self.is_settled = False
 

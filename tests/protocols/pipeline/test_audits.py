@@ -13,7 +13,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.formats import plain
 from murmura.protocols.pipeline.audits.core import Audits
 from murmura.protocols.pipeline.audits.disputes import AuditState
-from murmura.protocols.pipeline.audits.events import Observed, Situation
+from murmura.protocols.pipeline.audits.events import Examined, Observed, Situation, StepChosen
 from murmura.protocols.pipeline.audits.messages import Finding, Job, Report, StageAudit, Subject
 from murmura.protocols.pipeline.copies import events as copies
 from murmura.protocols.pipeline.copies.core import Copies
@@ -56,6 +56,16 @@ def test_a_suspension_needs_proof_from_two_members(second, outcome, suspends):
     say(core, second, outcome)
     assert core.halts
     assert core.is_suspended(ME) == suspends
+
+
+def test_a_verdict_counts_after_the_last_step_has_overtaken_its_audit():
+    core = member()
+    subject = Subject(0, 6, 2, OTHER)
+    core.handle(Received(0.0, LEADER, Report(term=0, jobs=(Job(subject, ME),))))
+    core.handle(StepChosen(1.0, replace(RECORD, step=THREE.steps), RECORD.view))
+    core.handle(Received(2.0, LEADER, Report(term=0)))
+    core.handle(Examined(3.0, subject, "failed"))
+    assert [each.finding.subject for each in core.accusations] == [subject]
 
 
 def test_accusers_cannot_take_the_run_behind_its_audited_step():
