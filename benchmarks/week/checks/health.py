@@ -15,6 +15,7 @@ from murmura.node.daemon.monitoring.status import unhealthy_reasons
 from murmura.node.daemon.participation.participation import Participation
 from murmura.protocols.collective.adaptive.planning import AdaptivePlanning
 from murmura.protocols.health import GRACE_S, LOADING_S
+from murmura.swarm.hosting.progress import chunks_done
 from testkit.world.inputs import SHARDS
 from testkit.world.node import Node
 from testkit.world.processes import CRASHED
@@ -34,6 +35,7 @@ class Health:
         self._group = group
         self._seen: dict[object, _Seen] = {}
         """By process."""
+        self._chunks = chunks_done()
 
     def look(self) -> None:
         group = self._group
@@ -47,6 +49,7 @@ class Health:
                 group.findings.counts["seconds_on_standby"] += round(LOOK_S)
             if (planning := _planning(node)) and planning.assignment.unseated:
                 group.findings.counts["seconds_of_seat_changes"] += round(LOOK_S)
+        self._chunks = chunks_done()
         crashes = (f"{node.daemon}" for node in group.members if node.exit_code == CRASHED)
         for crash in (*crashes, *group.world.errors):
             group.findings.fail("unfinished", f"a bug: {crash[-500:]}")
@@ -104,7 +107,8 @@ class Health:
         if node.daemon:  # a step that has waited for peers is at work again before it ends
             seen.active_s = max(seen.active_s, node.daemon.trained_s)
         is_leaving = not participation.machine.lifecycle.takes_work
-        if progress.resting or progress.step == progress.steps or is_leaving:
+        is_loading = progress.step is None and chunks_done() != self._chunks
+        if progress.resting or progress.step == progress.steps or is_leaving or is_loading:
             seen.active_s = now_s
         problem = participation.health.problem(now_s)
         patience_s = participation.health.patience_s if progress.in_run else LOADING_S + GRACE_S
