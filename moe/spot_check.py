@@ -149,13 +149,11 @@ class SpotChecker:
         now_s = trio.current_time()
         if not self.standing.start_audit(host, cause, now_s):
             return None
-        for uid in sorted(
-            self._keeper.core.uids, key=lambda uid: uid != doubted
-        ):  # it may have moved
+        # The doubted expert comes first, but it may have moved to another host.
+        for uid in sorted(self._keeper.core.uids, key=lambda uid: uid != doubted):
             for record in self._peer.view.hosts(uid, now_s):
-                if record.peer == host and self._may_check(
-                    source := Source(uid, host, record.epoch)
-                ):
+                source = Source(uid, host, record.epoch)
+                if record.peer == host and self._may_check(source):
                     self._audited.add(host)
                     return source
         return None

@@ -19,7 +19,7 @@ class Standing:
 
     peer: PeerID
     step: Natural | None = None
-    """The step of the model that it trains. None on standby, or without a model."""
+    """The step of the model that it trains. None on standby, while suspended, or without a model."""
     role: Annotated[str, Size(0, 64)] = ""
     keeps_state: bool = False
     """It resumes from its own checkpoint after an amendment. Earlier releases do not."""

@@ -372,15 +372,13 @@ class PipelineMode:
     def progress(self) -> Progress:
         peer = self._peer
         ledger = peer.ledger if peer is not None else None
-        member = ledger.member if ledger is not None else None
         diverged = (peer.diverged if peer is not None else "") or self._divergence.problem
         audits = self._audits
         if audits is not None and audits.core.is_busy:
             diverged = ""  # a faulty host may be the cause
-        role = "" if peer is None else "trains" if not self._context.options.host else "joins"
         return Progress(
             in_run=self._last is not None,
-            role=f"stage {member.stage}" if member is not None else role,
+            role=self._role,
             step=self._last.step if self._last is not None else None,
             steps=self._spec.steps,
             finished=self._has_final_model
@@ -624,6 +622,16 @@ class PipelineMode:
         return AuditReport(self._context, core) if core is not None else None
 
     @property
+    def _role(self) -> str:
+        if self._peer is None:
+            return ""
+        if self._audits is not None and self._audits.core.is_suspended(self._context.me):
+            return "suspended"
+        if (member := self._peer.ledger.member) is not None:
+            return f"stage {member.stage}"
+        return "joins" if self._context.options.host else "trains"
+
+    @property
     def _is_disputed(self) -> bool:
         return self._audits is not None and self._audits.core.halts
 
@@ -728,7 +736,13 @@ class PipelineMode:
             self._final.due.set()
             self._samples.request(last=True)
         if record.step >= self._spec.steps and not self._complete:
-            log.info("the run is complete: steps=%d, `murmura export PATH` writes it", record.step)
+            log.info(
+                "the run is complete: steps=%d, `murmura export PATH` writes it%s",
+                record.step,
+                "; wait for `finished` in the status, as an audit may undo steps"
+                if self._awaits_audit
+                else "",
+            )
         self._complete = record.step >= self._spec.steps
         if record.commits_step:
             self._stops_waiting = False

@@ -26,11 +26,13 @@ from tests.swarm.data.shards.conftest import serve as serve
 pytestmark = pytest.mark.slow
 
 
-def new_run(folder, model=MODEL):
+def new_run(folder, model=MODEL, *, audits=True):
     write_rows(folder / "faq.jsonl", faq(20))
     said = []
     choices = Choices(model=model, stages=2, rank=4, passes=2, lr=0.01)
     text = create_run_file(str(folder / "faq.jsonl"), choices, said.append)
+    if not audits:
+        text = text.replace("audits = true", "audits = false")
     (folder / "run.toml").write_text(text)
     return read_run_file(folder / "run.toml"), "\n".join(said)
 
@@ -55,7 +57,7 @@ def test_new_reads_only_headers_and_works_offline_from_the_cache(tmp_path, serve
 def test_nodes_fetch_their_stages_and_export_adapters_for_the_hub_model(tmp_path, serve, is_gated):
     hub = serve(write_sharded(tmp_path / "model"), kind="model")
     hub.is_gated = is_gated
-    new_run(tmp_path)
+    new_run(tmp_path, audits=False)
     shards = len(list((tmp_path / "model").glob("*.safetensors")))
 
     async def script(world):
@@ -86,6 +88,22 @@ def test_nodes_fetch_their_stages_and_export_adapters_for_the_hub_model(tmp_path
     torch.testing.assert_close(open_folder(tmp_path / "again").module.state_dict(), merged)
     cache(tmp_path)
     torch.testing.assert_close(open_folder(tmp_path / "tuned").module.state_dict(), merged)
+
+
+def test_auditors_fetch_the_other_stage_from_the_hub(tmp_path, serve):
+    serve(write_sharded(tmp_path / "model"), kind="model")
+    run, _ = new_run(tmp_path)
+
+    async def script(world):
+        first = await world.node(run=str(tmp_path / "run.toml"), threads=1, nice=0, private=True)
+        second = await world.node(join=invite_of(first), threads=1, nice=0)
+        await second.joining.run_known.wait()
+        services = [await train(world, node) for node in (first, second)]
+        status = await until(services[1], lambda status: status["finished"])
+        audited = [stage["audited_step"] for stage in status["audits"]["stages"]]
+        assert audited == [run.training.steps - 1] * 2
+
+    play(tmp_path, script)
 
 
 def test_members_are_admitted_while_the_founder_waits_for_its_weights(tmp_path, serve):

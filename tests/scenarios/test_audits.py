@@ -136,7 +136,7 @@ def test_a_disputed_last_step_is_not_final_on_a_member_that_is_left_alone():
         assert owner.step == 10
         await faulty.kill()
         await owner.kill()
-        assert "may be damaged" in str((await exported(owner))["warnings"])
+        assert "may be damaged" in (await owner.murmura(f"export {owner.files}/export")).stderr
         owner.start()
         assert not await world.within(60, lambda: owner.progress.finished)
 

@@ -70,7 +70,14 @@ class MemberDisks:
 
     async def _states(self) -> list[Checkpoint]:
         async with self._reading:
-            return (await trio.to_thread.run_sync(inventory_of, self._folder, self._run)).states
+            return await trio.to_thread.run_sync(self._undisputed_states)
+
+    def _undisputed_states(self) -> list[Checkpoint]:
+        """Blocks. A suspended host still has the steps that the other members have undone."""
+        states = inventory_of(self._folder, self._run).states
+        steps = {state.manifest.version for state in states}
+        disputed = {s for s in steps if self._info.stored_doubts(self._folder, self._run, s)}
+        return [state for state in states if state.manifest.version not in disputed]
 
     async def _own(self) -> Disk:
         manifests = (checkpoint.manifest for checkpoint in await self._states())

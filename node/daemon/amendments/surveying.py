@@ -69,5 +69,5 @@ class Surveying:
 
 
 def _standing_of(peer: PeerID, status: PublicStatus) -> Standing:
-    trains = status.in_run and status.role != "standby"
+    trains = status.in_run and status.role not in ("standby", "suspended")
     return Standing(peer=peer, step=status.step if trains else None, role=status.role or "")

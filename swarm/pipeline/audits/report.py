@@ -51,7 +51,7 @@ class AuditReport:
     def problems(self) -> Iterator[str]:
         for each in self.core.suspensions:
             if each.subject.host == self.context.me:
-                advice = "check its GPU and memory, or use `--device cpu`"
+                advice = "check its memory, and if it uses a GPU, try `--device cpu`"
                 yield f"this node {self._suspension(each)}; {advice}"
         if self.core.accusations:
             yield self._accusation(self.core.accusations[0])
@@ -127,13 +127,15 @@ class AuditReport:
             f"training is halted: {accuser} accuses {host} of wrong results at stage"
             f" {subject.stage} in step {subject.step + 1:,}"
         )
-        others = (peer for peer in auditors.ranked(subject) if peer != accusation.peer)
+        others = [peer for peer in auditors.ranked(subject) if peer != accusation.peer]
         if witness := next((p for p in others if auditors.outcome(subject, p) == "passed"), None):
             text += f", but {witness.short} finds them correct"
             remedy = f"`murmura amend --ban {accuser}` continues without the accuser"
         else:
             step = accusation.finding.audited_step
             text += ", which no other member has confirmed"
+            if any(auditors.outcome(subject, peer) is None for peer in others):
+                text += " yet"
             remedy = f"`murmura amend --ban {host}` removes the host and returns to step {step:,}"
         if not self.context.run.security.owner_key:
             return (

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from murmura.protocols.ids import RunID
-from murmura.protocols.pipeline.audits.disputes import AuditState, Disputes
+from murmura.protocols.pipeline.audits.disputes import AuditState, Disputes, is_undone
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_record
@@ -37,9 +37,12 @@ def read_state(folder: Path, run: RunSpec) -> AuditState:
 def stored_doubts(folder: Path, run: RunSpec, step: int) -> list[str]:
     """Warn if a stopped node's model of this step has the work of an accused host. Blocks."""
     state = read_state(folder, run)
+    if not (state.statements or state.suspensions):
+        return []
     with suppress(OSError, SchemaError):
-        if state.statements and (record := last_record(folder / JOURNAL)) is not None:
-            steps = (each.finding.audited_step for each in Disputes(state).open(record))
+        if (record := last_record(folder / JOURNAL)) is not None:
+            steps = [each.finding.audited_step for each in Disputes(state).open(record)]
+            steps += [s.audited_step for s in state.suspensions if not is_undone(s, record)]
             if (audited := min(steps, default=step)) < step:
                 return [
                     f"a host is accused of wrong results after step {audited:,}, so this model may"

@@ -92,7 +92,8 @@ def list_command(*, name: str, folders: tuple[Path, ...], as_json: bool, node: C
 
     Each row has the latest validation loss at or before its step. The models retained for
     `murmura export --best` come next, and the lowest loss is marked `best`. Work that this node
-    had to leave behind comes last, marked `abandoned`.
+    had to leave behind comes last, marked `abandoned`. Steps that a pipeline has undone are marked
+    `superseded`.
 
     For each run, also print a `[start]` table for its newest complete step. Add it to a run file to
     start a new run from that checkpoint. In moe runs, checkpoints written by
@@ -129,7 +130,7 @@ def list_command(*, name: str, folders: tuple[Path, ...], as_json: bool, node: C
             f"{row['run_id'][:8]}  {shown(row['run'] or ''):<{runs_wide}}  {row['part']:<{parts_wide}}"
             f"  step {row['step']:<8} {row['bytes']:>14,} B  {duration(row['age_seconds'])} old"
             f"{'  gathered' * row['gathered']}{'  abandoned' * (row in abandoned)}"
-            f"{_loss_text(row)}  sha256 {row['sha256'][:12]}"
+            f"{'  superseded' * row['superseded']}{_loss_text(row)}  sha256 {row['sha256'][:12]}"
         )
     for row in refused:
         click.echo(f"refused: {row['path']}: {row['reason']}", err=True)
@@ -302,7 +303,9 @@ def _row(
 ) -> dict[str, Any]:
     """Describe a checkpoint. `measured` is the evaluation of exactly its parameters, if known."""
     manifest = checkpoint.manifest
-    is_current = checkpoint not in run.abandoned  # the history is that of the current lineage
+    is_superseded = _is_superseded(run, checkpoint)
+    # The history is that of the current lineage.
+    is_current = not is_superseded and checkpoint not in run.abandoned
     validation = measured or (run.history.latest_at(manifest.version) if is_current else None)
     return {
         "run": run.spec.name if run.spec is not None else None,
@@ -316,10 +319,20 @@ def _row(
         "sha256": manifest.sha256,
         "path": str(checkpoint.file),
         "gathered": checkpoint.folder.parent.name == WHOLE,
+        "superseded": is_superseded,
         "validation_loss": validation.loss if validation else None,
         "validation_step": validation.step if validation else None,
         "best": is_current and _is_best(run, checkpoint),
     }
+
+
+def _is_superseded(run: StoredRun, checkpoint: Checkpoint) -> bool:
+    """Return whether a pipeline has since gone back to this checkpoint's step, or further."""
+    if not (run.spec and info_of(run.spec.mode).stages(run.spec) and checkpoint in run.checkpoints):
+        return False
+    own = checkpoint.manifest
+    others = (other.manifest for other in run.checkpoints)
+    return any(other.epoch > own.epoch and other.version <= own.version for other in others)
 
 
 def _is_best(run: StoredRun, checkpoint: Checkpoint) -> bool:
