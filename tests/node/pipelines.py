@@ -55,6 +55,7 @@ class Cluster:
         monkeypatch.setattr(rounds, "INTERVAL_S", 1e9)
         monkeypatch.setattr(Samples, "request", lambda samples, last: None)
         monkeypatch.setattr(PipelineMode, "_judge", lambda mode, record: self._halt(mode))
+        monkeypatch.setattr(PipelineMode, "_update_halt", lambda mode: None)
 
     def _halt(self, mode):
         self._modes.add(mode)

@@ -64,6 +64,9 @@ def test_a_confirmed_fault_leaves_no_trace_in_the_model(stage, sound_model):
         assert f"{faulty} computed stage {stage}" in (await hosts[0].murmura("status")).stdout
         await run.join(spare := world.node("d"), hosts[0])
         model = await final_model(world, *hosts, spare)
+        rows = json.loads(await hosts[0].output("checkpoints list --json"))["checkpoints"]
+        last = {(row["epoch"] == 0, row["superseded"]) for row in rows if row["step"] == 10}
+        assert last == {(True, True), (False, False)}
         assert not faulty.progress.finished
         assert "this node computed" in faulty.progress.problems[0]
         return model

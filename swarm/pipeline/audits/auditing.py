@@ -249,15 +249,17 @@ class Auditing:
             )
             async for order in self._orders:
                 subject = order.subject
+                started_s = trio.current_time()
                 outcome = await examiner.examine(order, self._chosen)
                 self._store.outcomes[outcome] += 1
                 log.log(
                     logging.WARNING if outcome == "failed" else logging.INFO,
-                    "audit ended: outcome=%s stage=%d step=%d host=%s",
+                    "audit ended: outcome=%s stage=%d step=%d host=%s after_s=%.0f",
                     outcome,
                     subject.stage,
                     subject.step + 1,
                     subject.host.short,
+                    trio.current_time() - started_s,
                 )
                 self.observe()
                 self._feed(Examined(trio.current_time(), subject, outcome))

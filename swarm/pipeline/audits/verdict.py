@@ -51,7 +51,11 @@ def verdict_untrusted(replay: StageReplay, boundary: Boundary, evidence: Evidenc
     )
     coded = _deviations(Results(output, gradient, rounded.sample), exact, tolerance)
     rounding = _deviations(rounded, exact, tolerance)
-    log.info("audited results differ: errors=%s rounding=%s", _shown(errors), _shown(coded))
+    log.info(
+        "audited results differ (output/input gradient/parameter gradient): errors=%s rounding=%s",
+        _shown(errors),
+        _shown(coded),
+    )
     is_wrong = any(
         error > math.hypot(max(limit, own), _ROUNDING_FACTOR * effect)
         for error, limit, own, effect in zip(errors, limits, coded, rounding, strict=True)
