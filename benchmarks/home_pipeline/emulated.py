@@ -62,7 +62,7 @@ def emulate(tflops: float) -> None:
     methods: tuple[Callable[..., Any], ...] = (forward, backward, loss, evaluate)
     for method in methods:
         setattr(HostedStage, method.__name__, method)
-    mock.patch.object(verdict, "deviation", lambda *_: 0.0).start()
+    mock.patch.object(verdict, "deviation", return_value=0.0).start()
 
 
 def _differentiate(stage: HostedStage, x: Tensor, *, count: bool) -> Tensor | None:

@@ -174,7 +174,7 @@ def test_a_run_returns_to_a_compact_copy():
 @pytest.mark.parametrize("remedy", ["ban", "dismiss"])
 def test_a_false_accuser_halts_the_run_and_evicts_nobody(remedy, sound_model):
     async def scenario(world):
-        run, (owner, liar, other) = await start(world)
+        _, (owner, liar, other) = await start(world)
         set_fault(liar, FALSE_ACCUSER)
         command = f"amend --ban {liar.peer_id.short}"
         await world.until(lambda: command in str(owner.progress.problems))
