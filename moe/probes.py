@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
-from typing import Final, TypeAlias
+from typing import Final, Protocol
 
 import torch
 from torch import Tensor
@@ -21,12 +20,14 @@ from murmura.protocols.moe.settings import layer_of
 from murmura.swarm.resources import Resources
 from murmura.swarm.tensors.wire import to_wire
 
-Prober: TypeAlias = Callable[[Source], Awaitable[list[Sample]]]
-"""Raises one of CALL_FAILURES."""
-
 _TIMEOUT_S: Final = 30.0
 _GRADIENT_SCALE: Final = 1e-12
 """Far below AdamW's epsilon, so an expert that steps after every call follows only its momentum."""
+
+
+class Prober(Protocol):
+    async def __call__(self, source: Source, *, may_train: bool = True) -> list[Sample]:
+        """Without `may_train`, omit a call that would change the expert. Raises CALL_FAILURES."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,10 +38,12 @@ class ExpertProbe:
     width: int
     dtype: str = "float32"
 
-    async def __call__(self, source: Source) -> list[Sample]:
+    async def __call__(self, source: Source, *, may_train: bool = True) -> list[Sample]:
         x, grad_y = await self.resources.codec.run_own(_random_rows, self.width, self.dtype)
         name = str(source.uid), source.generation
         forward = await self._ask(source, Forward(*name), x)
+        if not may_train:
+            return [forward]
         return [forward, await self._ask(source, Backward(*name, forward.versions[0]), x, grad_y)]
 
     async def _ask(self, source: Source, call: Forward | Backward, *sent: Tensor) -> Sample:
@@ -63,7 +66,7 @@ class LayerProbe:
     resources: Resources
     codec: RowCodec
 
-    async def __call__(self, source: Source) -> list[Sample]:
+    async def __call__(self, source: Source, *, may_train: bool = True) -> list[Sample]:
         call = LayerCall(layer_of(source.uid), source.uid.place, (source.generation,))
         forward = await self._ask(source, call)
         backward = BackwardPass(Microbatch(sequences=0.0, step=0), forward.versions[:1])

@@ -1,7 +1,7 @@
 """Checks that a host's outputs and gradients match its experts' states.
 
-- A spot check compares a trainer's sampled responses with the backups before and after them. It needs
-  no extra traffic.
+- A spot check compares a trainer's sampled responses with the backups before and after them. A node
+  without samples, as one that does not train, sends a probe instead.
 - An audit fetches the host's current state before and after a few calls, so that training explains
   little or no difference. It follows a spot check that did not pass, an oversized gradient, or another
   member's accusation.
@@ -41,7 +41,7 @@ from murmura.swarm.state.transfer import Fetch, FetchError
 log = logging.getLogger(__name__)
 
 _SHARE: Final = 0.01
-"""Fraction of the compute thread's time for spot checks, which matters for large experts."""
+"""Fraction of the compute thread's time for checking each host, and again for checking each expert."""
 _AUDITS_MAX: Final = 2
 """Each holds two states of an expert in memory."""
 _AUDIT_CHECKS_MAX: Final = 2 * STRIKES
@@ -76,7 +76,8 @@ class SpotChecker:
         self._accusations = keeper.accusing.core
         self.standing = Standing(keeper.core.snapshot_every_s)
         self.samples = Samples(width, is_kept=self._is_kept, is_faulty=self._accusations.is_faulty)
-        self._due_s: dict[PeerID, float] = {}
+        self._due_s: dict[PeerID | ExpertUID, float] = {}
+        """Experts have their own turns, or the first of a host's backups would take every check."""
         self._check_s = 0.0
         """The computing time of the last check."""
         self._doubts: dict[tuple[PeerID, Cause], ExpertUID] = {}
@@ -90,7 +91,7 @@ class SpotChecker:
                 await trio.sleep(TICK_S)
                 now_s = trio.current_time()
                 self.standing.expire(membership.capacities, now_s)
-                self._due_s = {host: at_s for host, at_s in self._due_s.items() if at_s > now_s}
+                self._due_s = {key: at_s for key, at_s in self._due_s.items() if at_s > now_s}
                 while self.samples.oversized:
                     host, uid = self.samples.oversized.popitem()
                     self._doubts[host, "oversized"] = uid
@@ -110,8 +111,10 @@ class SpotChecker:
         host = before.offer.host
         source = Source(uid, host, before.offer.epoch)
         after = snapshots.held(uid)
-        is_due = host not in self._due_s or self.standing.has_strikes(host)
-        if drawn and after and is_due and self._is_kept(source) and self._may_check(source):
+        is_due = (
+            host not in self._due_s or uid not in self._due_s or self.standing.has_strikes(host)
+        )
+        if after and is_due and self._is_kept(source) and self._may_check(source):
             await self._spot_check(source, (before, after), drawn)
         if self.standing.trusts_backup(
             host,
@@ -124,8 +127,13 @@ class SpotChecker:
     async def _spot_check(
         self, source: Source, backups: Sequence[Held], drawn: Sequence[Drawn]
     ) -> None:
-        pause_s = len(self._keeper.core.membership.capacities) * self._check_s / _SHARE
-        self._due_s[source.host] = trio.current_time() + max(CHECK_PAUSE_S, pause_s)
+        self._due_s[source.host] = self._next_turn_s(len(self._keeper.core.membership.capacities))
+        self._due_s[source.uid] = self._next_turn_s(len(self._keeper.snapshots.kept))
+        try:
+            drawn = drawn or await self._probed(source, may_train=False)
+        except CALL_FAILURES as error:
+            log.debug("spot check abandoned: expert=%s reason=%s", source.uid, error)
+            return
         states = [
             await self._resources.codec.run_own(tensors_of, held.snapshot, self._keeper.expected)
             for held in backups
@@ -135,6 +143,9 @@ class SpotChecker:
             self._doubts[source.host, "wrong"] = source.uid
         elif verdict is Verdict.UNCLEAR:
             self._doubts[source.host, "unclear"] = source.uid
+
+    def _next_turn_s(self, turns: int) -> float:
+        return trio.current_time() + max(CHECK_PAUSE_S, turns * self._check_s / _SHARE)
 
     def _is_kept(self, source: Source) -> bool:
         kept = self._keeper.snapshots.kept.get(source.uid)
@@ -193,9 +204,10 @@ class SpotChecker:
         fetch = Fetch(resources.caller, resources.codec, expected, part=part, version=None)
         return (await fetch.run([source.host])).tensors
 
-    async def _probed(self, source: Source) -> list[Drawn]:
+    async def _probed(self, source: Source, *, may_train: bool = True) -> list[Drawn]:
         now_s = trio.current_time()
-        return [Drawn(sample, now_s, sample) for sample in await self._probe(source)]
+        samples = await self._probe(source, may_train=may_train)
+        return [Drawn(sample, now_s, sample) for sample in samples]
 
     async def _watched(self, source: Source) -> list[Drawn]:
         """Return the responses of this node's next step, if it trains."""

@@ -21,6 +21,7 @@ import trio
 
 from benchmarks.byzantine.split_model import CONTEXT, Inputs, write_inputs
 from murmura.moe.samples import Samples
+from murmura.moe.spot_check import SpotChecker
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.checks.standing import Standing, Verdict
 from testkit.attacks.experts import BFLOAT16, FAULTS, accuse_falsely, inject
@@ -67,6 +68,7 @@ def measure(seed: int, work: Path) -> dict[str, object]:
     cases = [_play(case, inputs, seed) for case in plan]
     clean, accuser, *_ = cases
     assert accuser.accusations_by_faulty, "the false accuser has accused no host"
+    assert all(case.defended or not case.honest_audits for case in cases), "a control has checks"
     defended = [case for case in cases if case.defended]
     rounds = [case.rounds_until_named for case in defended if case.fault in FAULTS]
     return {
@@ -92,7 +94,7 @@ def _play(case: _Case, inputs: Inputs, seed: int) -> _Case:
 async def _scenario(case: _Case, inputs: Inputs, export: Path, world: World) -> _Case:
     """Runs in a process of its own, so its patches need no undoing."""
     if not case.defended:
-        mock.patch.object(Samples, "wants", return_value=False).start()
+        mock.patch.object(SpotChecker, "_may_check", return_value=False).start()
         mock.patch.object(Samples, "admits_gradient", return_value=True).start()
     nodes = owner, faulty, third, _ = await _start(world, inputs)
     honest = [node for node in nodes if node is not faulty or case.fault == _NO_FAULT]

@@ -1,8 +1,11 @@
 """Whole nodes name a faulty expert host, and finish without its experts' faulty steps."""
 
+from unittest import mock
+
 import pytest
 
-from testkit.attacks.experts import FAULTS, inject
+from murmura.moe.samples import Samples
+from testkit.attacks.experts import FAULTS, apply, inject
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play
 
@@ -29,6 +32,19 @@ def test_status_names_a_faulty_host_and_the_others_finish(kind, fault):
         assert not faulty.mode._peer.server.hosted, "a restart does not end the exclusion"
         assert "continued from an older backup" in " ".join(a.progress.warnings)
         assert not world.errors
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("kind", ["moe", "moe, byte model"])
+def test_one_faulty_expert_is_found_by_a_backup_node_that_has_not_trained_with_it(kind):
+    async def scenario(world):
+        mock.patch.object(Samples, "wants", return_value=False).start()
+        a, faulty, _ = await Run(world, KINDS[kind]).start(a="", b="", c="")
+        await world.until(lambda: a.step >= 8)
+        server = faulty.mode._peer.server
+        apply(server.hosted[-1], FAULTS["skipped expert"])
+        assert await world.within(3 * a.mode._spec.snapshot_every_s + 10, lambda: not server.hosted)
 
     play(scenario)
 

@@ -101,7 +101,7 @@ class Standing:
     ) -> bool:
         """Tell whether a backup that is a round old may replace an older one as the fallback.
 
-        A node without recent checks, as one that does not train, relies on those of the others.
+        A node without recent checks of both directions relies on those of the others.
         """
         sound_s = self.sound_until_s(host)
         checked_s = max(sound_s, self._hosts[host].doubted_s)
