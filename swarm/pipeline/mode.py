@@ -374,7 +374,7 @@ class PipelineMode:
         ledger = peer.ledger if peer is not None else None
         diverged = (peer.diverged if peer is not None else "") or self._divergence.problem
         audits = self._audits
-        if audits is not None and audits.core.is_busy:
+        if self._is_auditing:
             diverged = ""  # a faulty host may be the cause
         return Progress(
             in_run=self._last is not None,
@@ -474,7 +474,7 @@ class PipelineMode:
             is_short = ledger.lacks_majority and self._audits.is_undoing
             return f"a majority, for {awaited}; {_FORCE}" if is_short else awaited
         if self._divergence.halted and not ledger.leaving:
-            return HALTED
+            return "the audit that follows an abnormal loss" if self._is_auditing else HALTED
         if self._has_final_model and not ledger.leaving:
             is_copying = self._copies is not None and self._copies.is_finishing
             if is_copying:
@@ -630,6 +630,10 @@ class PipelineMode:
         if (member := self._peer.ledger.member) is not None:
             return f"stage {member.stage}"
         return "joins" if self._context.options.host else "trains"
+
+    @property
+    def _is_auditing(self) -> bool:
+        return self._audits is not None and self._audits.core.is_busy
 
     @property
     def _is_disputed(self) -> bool:
