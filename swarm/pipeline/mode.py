@@ -471,6 +471,12 @@ class PipelineMode:
 
     def _waiting_for(self, ledger: Ledger) -> str | None:
         if self._audits is not None and (awaited := self._audits.waiting_for):
+            lacks_copies = self._copies is not None and self._copies.waiting.needs_operator
+            if lacks_copies and self._audits.is_undoing and not ledger.lacks_majority:
+                return (
+                    f"a member with the copies for {awaited};"
+                    " `murmura resume --force` goes back further instead"
+                )
             is_short = ledger.lacks_majority and self._audits.is_undoing
             return f"a majority, for {awaited}; {_FORCE}" if is_short else awaited
         if self._divergence.halted and not ledger.leaving:

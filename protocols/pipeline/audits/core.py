@@ -132,9 +132,14 @@ class Audits:
 
     @property
     def state(self) -> AuditState:
+        """A finished run keeps only its last copies, so an extension can return only to those."""
+        last = self._settings.steps
         return AuditState(
             term=self._term,
-            stages=self.stages,
+            stages=tuple(
+                StageAudit(last) if self.is_settled and each.step + 1 == last else each
+                for each in self.stages
+            ),
             statements=tuple(self.disputes.statements),
             suspensions=tuple(self.disputes.suspensions),
         )

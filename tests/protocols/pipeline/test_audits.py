@@ -68,6 +68,14 @@ def test_a_verdict_counts_after_the_last_step_has_overtaken_its_audit():
     assert [each.finding.subject for each in core.accusations] == [subject]
 
 
+def test_an_extension_returns_no_further_than_the_audited_final_model():
+    core = member(AuditState(stages=(StageAudit(THREE.steps - 1),) * 3))
+    core.handle(Observed(0.0, replace(SITUATION, record=replace(RECORD, step=THREE.steps))))
+    assert core.state.stages[0].step == THREE.steps - 1
+    core.handle(Received(1.0, LEADER, Report(term=0, settled=True)))
+    assert core.state.stages[0].step == THREE.steps
+
+
 def test_accusers_cannot_take_the_run_behind_its_audited_step():
     core = member()
     for peer in LEADER, OTHER:
