@@ -72,6 +72,8 @@ def cut_network(network: nn.Module, cut: Cut) -> CausalLm:
         base.config.layer_types = base.config.layer_types[cut.layers.start : cut.layers.stop]
     if not cut.is_first:
         base.set_input_embeddings(None)
+        if hasattr(base, "embedding_multiplier"):  # Granite would scale the activations again
+            base.embedding_multiplier = 1.0
         for child, module in list(base.named_children()):
             if isinstance(module, nn.Embedding):  # positions, already added by the first stage
                 setattr(base, child, _Nothing())

@@ -29,9 +29,15 @@ def test_an_architecture_is_cut(tmp_path: Path, kind: str) -> None:
     check_cut(folder_of(tmp_path / kind, kind))
 
 
-@pytest.mark.parametrize(
-    ("kind", "config"), [("opt", {}), ("granite", {"embedding_multiplier": 12.0})]
-)
+@pytest.mark.parametrize("kind", ["granite", "granitemoe", "granitemoeshared", "hyperclovax"])
+def test_only_the_first_stage_applies_the_embedding_multiplier(tmp_path: Path, kind: str) -> None:
+    multipliers = {"embedding_multiplier": 12.0, "residual_multiplier": 0.22, "logits_scaling": 6.0}
+    folder = folder_of(tmp_path / kind, kind, **multipliers)
+    check_cut(folder)
+    cutting.check_cached(folder)
+
+
+@pytest.mark.parametrize(("kind", "config"), [("opt", {}), ("ctrl", {})])
 def test_what_does_not_cut_equal_is_refused_by_name(
     tmp_path: Path, kind: str, config: dict[str, Any]
 ) -> None:
