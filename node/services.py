@@ -17,7 +17,7 @@ import trio
 
 from murmura.protocols.errors import ProtocolError
 from murmura.swarm.hosting.progress import Activity
-from murmura.swarm.mode import Progress
+from murmura.swarm.mode import Progress, RestartNeededError
 
 if TYPE_CHECKING:
     from murmura.swarm.staged_inference.client import GenerationClient
@@ -166,6 +166,9 @@ class ServiceGroup:
                 ProtocolError
             ) as group:  # our own bug, or a peer's fault nobody dropped: both need a look
                 log.exception("service crashed: service=%s", service.name)
+                member.last_error = _describe(group)
+            except* RestartNeededError as group:
+                log.info("service restarts: service=%s reason=%s", service.name, _describe(group))
                 member.last_error = _describe(group)
             except* Exception as group:
                 log.warning("service failed: service=%s reason=%s", service.name, _describe(group))

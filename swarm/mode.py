@@ -451,6 +451,10 @@ class Duty(Protocol):
     def detail(self) -> dict[str, Any]: ...
 
 
+class RestartNeededError(Exception):
+    """A mode has ended in order to be started again. This is not a failure."""
+
+
 class NotReadyError(Exception):
     """The mode cannot do that yet. The message gives the reason."""
 

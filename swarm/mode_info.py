@@ -200,8 +200,8 @@ class ModeInfo:
     """How far a member's step may be ahead of the state that all members have."""
     unused_settings: Callable[[RunSpec], UnusedSettings] = lambda run: iter(())
     """The keys that the run's other settings leave without effect."""
-    stored_doubts: Callable[[Path, RunSpec, int], list[str]] = lambda folder, run, step: []
-    """Returns warnings about the model of a step, from a stopped node's directory of the run."""
+    disputed_after: Callable[[Path, RunSpec], int | None] = lambda folder, run: None
+    """Reads from the run directory the last step without an accused host's work, if one is accused."""
     last_members: Callable[[Path], frozenset[PeerID]] = lambda folder: frozenset()
     """Reads from the run directory who the members were when this node last left the run."""
     authors: Callable[[Path], Mapping[PeerID, bool]] = lambda folder: {}

@@ -6,12 +6,15 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
+import torch
+
 from benchmarks.home_pipeline import model
 from benchmarks.home_pipeline.model import CONTEXT, LAYERS, STAGES, UPLOAD_MBIT_S
 from benchmarks.home_pipeline.team import Reading, open_team, wait
 from benchmarks.loopback import Members, run_command
 from murmura.node.machine.control.local import LocalNode
 from murmura.node.stored.run_file.reading import read_run_file
+from murmura.protocols.pipeline.copies.compression import compress
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, read_journal
 
@@ -36,7 +39,7 @@ def equal_machines(folder: Path, steps: int) -> dict[str, Any]:
         "utilization": _utilization(run_file, first, last),
         "bytes_per_token": round(sent_bytes / crossings),
         "plan_error": abs(planned * step_s / samples - 1),
-        **copy_figures(first, second, last),
+        **copy_figures(first, second, last, _compressed_share()),
         "step_seconds": step_s,
         "activations": pipeline.activations,
         "microbatches": pipeline.microbatches,
@@ -66,15 +69,24 @@ def audit_cost(folder: Path, steps: int) -> dict[str, Any]:
     }
 
 
-def copy_figures(first: Reading, second: Reading, last: Reading) -> dict[str, float]:
+def copy_figures(
+    first: Reading, second: Reading, last: Reading, sent_share: float = 1.0
+) -> dict[str, float]:
     """Extrapolate the round that began at `first`, at the rate since `second`.
 
     A complete copy is oldest just before the next is complete: two rounds and a step later. A round
     that is audited starts with a state that is one step old.
+
+    Args:
+      sent_share: What compression leaves of a copy.
     """
     rates = [max(1, sent) / (last.at_s - second.at_s) for sent in _copy_bytes(second, last)]
     remaining_s = max(
-        (status["copy_size_bytes"] * status["copy_recipients"] - status["copy_sent_bytes"]) / rate
+        (
+            sent_share * status["copy_size_bytes"] * status["copy_recipients"]
+            - status["copy_sent_bytes"]
+        )
+        / rate
         for status, rate in zip(last.sections, rates, strict=True)
     )
     seconds = last.at_s - first.at_s
@@ -85,6 +97,12 @@ def copy_figures(first: Reading, second: Reading, last: Reading) -> dict[str, fl
         "copy_link_share": max(rates) / (UPLOAD_MBIT_S * 1e6 / 8),
         "copy_megabytes": sum(status["copy_size_bytes"] for status in last.sections) / 1e6,
     }
+
+
+def _compressed_share() -> float:
+    """Measure it on Gaussian values, because adapters compress better after only one step."""
+    values = torch.randn(100_000, generator=torch.Generator().manual_seed(0)).mul(0.02).bfloat16()
+    return sum(map(len, compress(values.view(torch.uint8).numpy().tobytes()))) / values.nbytes
 
 
 def _copy_bytes(first: Reading, last: Reading) -> list[int]:

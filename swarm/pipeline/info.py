@@ -12,7 +12,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
-from murmura.swarm.pipeline.audits.state_file import stored_doubts
+from murmura.swarm.pipeline.audits.state_file import disputed_after
 from murmura.swarm.pipeline.planning.defaults import DEFAULT_TABLE
 from murmura.swarm.pipeline.planning.forecast import forecast
 from murmura.swarm.pipeline.planning.timing import estimate, stage_costs
@@ -187,7 +187,7 @@ INFO: Final = ModeInfo(
     stages=lambda run: pipeline_of(run).stages,
     weights_sha256=lambda run: run.settings(PipelineSpec).weights_sha256,
     last_members=last_members,
-    stored_doubts=stored_doubts,
+    disputed_after=disputed_after,
     waits_for=waits_for,
     history_files=("records.*", "vote.*", "audits.*"),
     checkpoint_parts=checkpoint_parts,

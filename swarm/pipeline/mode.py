@@ -39,6 +39,7 @@ from murmura.swarm.mode import (
     Handover,
     NotReadyError,
     Progress,
+    RestartNeededError,
     RunContext,
     StageMissingError,
 )
@@ -100,7 +101,7 @@ _FORCE: Final = "if they are gone for good, use `murmura resume --force`"
 _COMPLETE: Final = "nothing: the run is complete; `murmura export PATH` writes the model"
 
 
-class LostMajorityError(Exception):
+class LostMajorityError(RestartNeededError):
     """This membership has ended. The supervisor restarts the mode, which resumes from disk."""
 
 

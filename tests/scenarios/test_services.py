@@ -29,7 +29,7 @@ def test_a_run_finishes_after_each_service_has_crashed(mode):
         assert all(status["services"][name]["restarts"] for name in services)
         failures = [line for line in owner.log if line.startswith("service failed")]
         # A pipeline rolls back by restarting its service.
-        assert all("InjectedError" in line or "LostMajority" in line for line in failures)
+        assert all("InjectedError" in line for line in failures)
         assert not world.errors
 
     play(scenario)

@@ -162,7 +162,12 @@ def export_runs(
             f"this is step {facts['step']:,} of {spec.training.steps:,}, not the final model;"
             " `murmura run` resumes the run or catches up with its peers"
         )
-    warnings += info_of(spec.mode).stored_doubts(folder, spec, facts["step"])
+    audited = info_of(spec.mode).disputed_after(folder, spec)
+    if audited is not None and audited < facts["step"]:
+        warnings.append(
+            f"a host is accused of wrong results after step {audited:,}, so this model may"
+            " be damaged; start the node, and see `murmura status`"
+        )
     credited = () if abandoned else read_ledger(folder).entries  # of the surviving lineage
     is_scored = not (best or abandoned or options.merge == "original")
     answers = stored_answers(folder, spec, facts["step"]) if is_scored else None

@@ -75,9 +75,8 @@ class MemberDisks:
     def _undisputed_states(self) -> list[Checkpoint]:
         """Blocks. A suspended host still has the steps that the other members have undone."""
         states = inventory_of(self._folder, self._run).states
-        steps = {state.manifest.version for state in states}
-        disputed = {s for s in steps if self._info.stored_doubts(self._folder, self._run, s)}
-        return [state for state in states if state.manifest.version not in disputed]
+        last = self._info.disputed_after(self._folder, self._run)
+        return [state for state in states if last is None or state.manifest.version <= last]
 
     async def _own(self) -> Disk:
         manifests = (checkpoint.manifest for checkpoint in await self._states())

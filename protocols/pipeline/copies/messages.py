@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Final, Literal, TypeAlias
+from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 
 import msgpack
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.grants import Signature, Verify
 from murmura.protocols.pipeline.view import Digest, Index, Record
-from murmura.protocols.schema import Natural, Range, Size, encode
+from murmura.protocols.schema import Natural, Range, Size, encode, encode_for_peers
 from murmura.protocols.untrusted import Tagged
 from murmura.protocols.validation import Validation
 
@@ -122,14 +122,19 @@ class CertificateWanted:
 class PieceWanted:
     """A call that returns the next bytes of a copy. The sender decides how many, and when."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("compressed",)
+
     copy: Copy
     offset: Natural
+    compressed: bool = False
 
 
 CopyMessage: TypeAlias = Inventory | CertificateWanted | PieceWanted
 
 _CODEC: Final = Tagged[CopyMessage](
-    "copy message", {"inventory": Inventory, "certificate": CertificateWanted, "piece": PieceWanted}
+    "copy message",
+    {"inventory": Inventory, "certificate": CertificateWanted, "piece": PieceWanted},
+    encode_for_peers,
 )
 encode_copy_message = _CODEC.encode
 decode_copy_message_untrusted = _CODEC.decode_untrusted

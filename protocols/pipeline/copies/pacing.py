@@ -101,6 +101,10 @@ class Pacer:
         self._free_s = due_s + size / (LINK_SHARE * rate)
         return max(now_s, due_s), size
 
+    def refund(self, reader: PeerID, byte_count: int) -> None:
+        """Release the time for the bytes that compression has removed from a paced piece."""
+        self._free_s -= byte_count / (LINK_SHARE * (self._limit or self._paths[reader].bytes_per_s))
+
     def sent(self, now_s: float, reader: PeerID, byte_count: int, *, last: bool) -> None:
         """Record a piece. No request follows a copy's last one."""
         self.sent_bytes += byte_count

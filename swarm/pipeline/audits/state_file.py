@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from murmura.protocols.ids import RunID
-from murmura.protocols.pipeline.audits.disputes import AuditState, Disputes, is_undone
+from murmura.protocols.pipeline.audits.disputes import AuditState, Disputes
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_record
@@ -34,18 +33,18 @@ def read_state(folder: Path, run: RunSpec) -> AuditState:
     return AuditState()
 
 
-def stored_doubts(folder: Path, run: RunSpec, step: int) -> list[str]:
-    """Warn if a stopped node's model of this step has the work of an accused host. Blocks."""
-    state = read_state(folder, run)
-    if not (state.statements or state.suspensions):
-        return []
-    with suppress(OSError, SchemaError):
-        if (record := last_record(folder / JOURNAL)) is not None:
-            steps = [each.finding.audited_step for each in Disputes(state).open(record)]
-            steps += [s.audited_step for s in state.suspensions if not is_undone(s, record)]
-            if (audited := min(steps, default=step)) < step:
-                return [
-                    f"a host is accused of wrong results after step {audited:,}, so this model may"
-                    " be damaged; start the node, and see `murmura status`"
-                ]
-    return []
+def disputed_after(folder: Path, run: RunSpec) -> int | None:
+    """Return the step after which the stored models have an accused host's work, or None. Blocks."""
+    disputes = Disputes(read_state(folder, run))
+    if not (disputes.statements or disputes.suspensions):
+        return None
+    try:
+        record = last_record(folder / JOURNAL)
+    except (OSError, SchemaError):
+        return None
+    if record is None:
+        return None
+    steps = [each.finding.audited_step for each in disputes.open(record)]
+    if (confirmed := disputes.step_max(record)) is not None:
+        steps.append(confirmed)
+    return min(steps, default=None)

@@ -12,6 +12,7 @@ import trio
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.copies.compression import compress, decompress_untrusted
 from murmura.protocols.pipeline.copies.messages import (
     Certificate,
     CertificateWanted,
@@ -19,6 +20,7 @@ from murmura.protocols.pipeline.copies.messages import (
     PieceWanted,
 )
 from murmura.protocols.pipeline.copies.pacing import PIECE_BYTES_MIN, Pacer
+from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.swarm.calls import Answer, Refusal
 from murmura.swarm.calls.messages import WireTensor
 from murmura.swarm.mode import RunContext
@@ -69,12 +71,23 @@ class Uploads:
         self.positions[reader] = wanted
         self._waiting.add(reader)
         try:
-            data = await trio.to_thread.run_sync(stored.read, wanted.offset, size)
+            parts = await trio.to_thread.run_sync(_read, stored, wanted, size)
+            sent = sum(map(len, parts))
+            if paced:
+                self.pacer.refund(reader, size - sent)
             await trio.sleep_until(send_s)
         finally:
             self._waiting.remove(reader)
-        self.pacer.sent(trio.current_time(), reader, size, last=size == remaining)
-        return Answer(None, [WireTensor(TensorSpec("uint8", (size,)), memoryview(data))])
+        self.pacer.sent(trio.current_time(), reader, sent, last=size == remaining)
+        tensors = [
+            WireTensor(TensorSpec("uint8", (len(part),)), memoryview(part)) for part in parts
+        ]
+        return Answer(None, tensors)
+
+
+def _read(stored: StoredCopy, wanted: PieceWanted, size: int) -> list[bytes]:
+    piece = stored.read(wanted.offset, size)
+    return compress(piece) if wanted.compressed else [piece]
 
 
 class Downloads:
@@ -112,13 +125,15 @@ class Downloads:
         return certificate
 
     async def _receive(self, peer: PeerID, copy: Copy, path: Path) -> None:
+        # Other runs may have members before 0.10.0, which would refuse the request.
+        compressed = copy.form == "compact" and pipeline_of(self._context.run).audits
         async with await trio.open_file(path, "ab") as file:
             offset = await file.tell()
             while (remaining := copy.byte_count - offset) > 0:
-                wanted = PieceWanted(copy, offset)
-                pieces = (await COPIES.exchange(self._resources.caller, peer, wanted)).tensors
-                size = pieces[0].data.nbytes if pieces else 0
+                wanted = PieceWanted(copy, offset, compressed)
+                answer = await COPIES.exchange(self._resources.caller, peer, wanted)
                 with self._context.guard.blaming(peer):
-                    if not min(remaining, PIECE_BYTES_MIN) <= size <= remaining:
-                        raise RemoteProtocolError(f"sent a piece of {size} bytes")
-                offset += await file.write(pieces[0].data)
+                    piece = decompress_untrusted([part.data for part in answer.tensors])
+                    if not min(remaining, PIECE_BYTES_MIN) <= len(piece) <= remaining:
+                        raise RemoteProtocolError(f"sent a piece of {len(piece)} bytes")
+                offset += await file.write(piece)
