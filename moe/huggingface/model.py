@@ -22,12 +22,12 @@ from murmura.swarm.huggingface.attention import bound_attention
 from murmura.swarm.huggingface.causal_lm import PREFIX, CausalLm, open_weights, skeleton
 from murmura.swarm.huggingface.drawn import deviation_of
 from murmura.swarm.huggingface.mixture import Balance, has_dense_layers
-from murmura.swarm.huggingface.weights import fill, reading
+from murmura.swarm.huggingface.stored import StoredTensors, reading
+from murmura.swarm.huggingface.weights import fill
 from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.folder import has_weights, weight_files
 from murmura.swarm.models.footprint import UNTUNED_BITS
 from murmura.swarm.models.initial import fill_uniform
-from murmura.swarm.state.tensor_file import TensorReader
 
 MATRICES: Final = {"gate_up_proj": ("gate_proj", "up_proj"), "down_proj": ("down_proj",)}
 """An expert's parameters, each with the published matrices that it joins."""
@@ -69,9 +69,8 @@ class ExpertSource:
             "down_proj": (model.width, hidden),
         }
         with reading(self._folder):
-            files = map(TensorReader, weight_files(self._folder, model.files))
-            self._files = {key: file for file in files for key in file.entries}
-        if self._files:
+            self._stored = StoredTensors(weight_files(self._folder, model.files))
+        if self._stored.entries:
             for layer, index in itertools.product(range(model.layers), range(config.num_experts)):
                 self._check_stored(f"{experts_path(layer)}.{index}")
 
@@ -83,9 +82,8 @@ class ExpertSource:
         return GatedExpert({name: self._matrix(path, name) for name in MATRICES})
 
     def _matrix(self, path: str, name: str) -> Tensor:
-        if self._files:
-            with reading(self._folder):
-                return torch.cat([self._files[key].read(key) for key in _keys(path, name)]).float()
+        if self._stored.entries:
+            return torch.cat([self._stored.read(key) for key in _keys(path, name)]).float()
         matrix = torch.empty(self._shapes[name])
         fill_uniform(matrix, name=f"{path}.{name}", deviation=self._deviation, seed=self._seed)
         return matrix
@@ -94,7 +92,7 @@ class ExpertSource:
         for name, (rows, columns) in self._shapes.items():
             shape = [rows // len(MATRICES[name]), columns]
             for key in _keys(path, name):
-                if key not in self._files or self._files[key].entries[key]["shape"] != shape:
+                if (entry := self._stored.entries.get(key)) is None or list(entry.shape) != shape:
                     raise DataError(
                         f"the weights in {self._folder} lack {key} of shape {shape}: mode moe reads"
                         " each expert by itself, from the layout that save_pretrained writes"

@@ -17,6 +17,7 @@ from murmura.swarm.hub.repository import HubRepository
 from murmura.swarm.model_files.extra import needs_extra
 from murmura.swarm.model_files.folder import (
     CONFIG,
+    INDEX,
     OUTLINE,
     PARTIAL_LIST,
     PROCESSOR_CONFIGS,
@@ -31,6 +32,10 @@ from murmura.swarm.state.manifest import CHUNK_BYTES
 
 SMALL_BYTES_MAX: Final = 256 << 20
 """For all files that are downloaded in order to list them."""
+
+
+class IncompleteModelError(HubError):
+    """The repository lacks a file that every model needs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,10 +62,8 @@ class HubModel:
         Args:
           sha256: the hash that the list must have. After a failure, the files must be discarded.
         """
-        published = self.repository.files(recursive=False)
+        published = self._published()
         small = [n for n in published if is_model_file(n, 2) and not is_weight_file(n)]
-        if lacking := {CONFIG, TOKENIZER}.difference(small):
-            raise HubError(f"{self.repository.name} has no {min(lacking)}")
         files = []
         for name in (*small, *published.keys() & PROCESSOR_CONFIGS):
             content = self._content(published[name], bytes_max)
@@ -81,12 +84,16 @@ class HubModel:
         """Write the model with zeros for weights, which take no disk space. It is only for planning."""
         for file in self.write_small_files(folder, sha256=sha256):
             if is_weight_file(file.name):
-                path = folder / (file.name + SPARSE_SUFFIX)
-                with path.open("wb") as target:
-                    target.writelines(self.chunks(file, range(PREFIX_BYTES)))
-                    target.truncate(file.byte_count)
-                    target.writelines(self.chunks(file, header_span(path)))
+                self._write_header(folder, file)
         (folder / OUTLINE).touch()
+
+    def write_headers(self, folder: Path) -> list[Path]:
+        """Write only the config, the index and sparse weight files, and return the last."""
+        published = self._published()
+        for name in published.keys() & {CONFIG, INDEX}:
+            _write(folder / name, self._content(published[name], SMALL_BYTES_MAX))
+        names = self._weight_names(folder, published)
+        return [self._write_header(folder, published[name]) for name in names]
 
     def chunks(self, file: NamedFile, span: range) -> Generator[bytes]:
         """Yield a part of a file, unverified, from the Hub or its cache on this machine."""
@@ -97,6 +104,20 @@ class HubModel:
             source.seek(span.start)
             for start in span[::CHUNK_BYTES]:
                 yield source.read(min(CHUNK_BYTES, span.stop - start))
+
+    def _published(self) -> dict[str, NamedFile]:
+        published = self.repository.files(recursive=False)
+        if lacking := {CONFIG, TOKENIZER}.difference(published):
+            raise IncompleteModelError(f"{self.repository.name} has no {min(lacking)}")
+        return published
+
+    def _write_header(self, folder: Path, file: NamedFile) -> Path:
+        path = folder / (file.name + SPARSE_SUFFIX)
+        with path.open("wb") as target:
+            target.writelines(self.chunks(file, range(PREFIX_BYTES)))
+            target.truncate(file.byte_count)
+            target.writelines(self.chunks(file, header_span(path)))
+        return path
 
     def _cached(self, file: NamedFile) -> Path | None:
         """The cache may hold what the token has fetched, so it needs the same consent."""
@@ -116,19 +137,22 @@ class HubModel:
         self, folder: Path, published: Mapping[str, NamedFile], bytes_max: int
     ) -> list[NamedFile]:
         files = []
-        for name in weights_named_by(folder, published.keys()):
+        for name in self._weight_names(folder, published):
             file = published[name]
             if not file.sha256:
                 file = _named(name, self._content(file, bytes_max))
                 bytes_max -= file.byte_count
             files.append(file)
-        if not files:
-            raise HubError(
+        return files
+
+    def _weight_names(self, folder: Path, published: Mapping[str, NamedFile]) -> list[str]:
+        if not (names := weights_named_by(folder, published.keys())):
+            raise IncompleteModelError(
                 f"{self.repository.name} has no safetensors weights, and other formats can contain"
                 " code: load it with transformers, write it with save_pretrained, and pass that"
                 " directory"
             )
-        return files
+        return names
 
     def _content(self, file: NamedFile, bytes_max: int) -> bytes:
         what = f"{file.name} of {self.repository.name}"

@@ -8,8 +8,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import torch
-from safetensors import SafetensorError
-from safetensors.torch import load_file
 from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
@@ -22,6 +20,7 @@ from murmura.swarm.huggingface.loss import row_sums, token_losses
 from murmura.swarm.huggingface.meta import meta_parameters
 from murmura.swarm.huggingface.mixture import Balance, with_loss
 from murmura.swarm.huggingface.recomputation import recomputing
+from murmura.swarm.huggingface.stored import StoredTensors
 from murmura.swarm.huggingface.weights import Place, Tensors, Weights, fill
 from murmura.swarm.model_files.composite import TYPES, composite_name
 from murmura.swarm.model_files.config import config_error, open_composite, open_config
@@ -268,8 +267,8 @@ def _with_weights(
 ) -> nn.Module:
     """Load a model with the library. The files must have all its tensors, or the `needed` ones."""
     kind: Any = type(outline(config))
+    tensors = StoredTensors(files).read_all()
     try:
-        tensors = {name: t for file in files for name, t in load_file(file).items()}
         # Without a directory name, the library reads only what it is given.
         with quietly():
             network, told = kind.from_pretrained(
@@ -279,8 +278,6 @@ def _with_weights(
                 dtype=torch.float32,
                 output_loading_info=True,
             )
-    except (SafetensorError, OSError) as error:
-        raise DataError(f"the weights in {files[0].parent} cannot be read: {error}") from error
     except (ValueError, RuntimeError, KeyError, TypeError) as error:
         raise DataError(
             f"the weights in {files[0].parent} do not fit their config: {str(error)[:200]}"

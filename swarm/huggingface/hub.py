@@ -20,17 +20,17 @@ from murmura.swarm.model_files.folder import (
     CONFIG,
     FILES,
     GGUF_SUFFIX,
-    PROCESSOR_CONFIGS,
-    TOKENIZER_EXTRAS,
+    SMALL_FILES,
     check_files,
     has_weights,
     is_partial,
+    weight_files,
 )
 
 _NAME: Final = re.compile(r"\w[\w.-]*/\w[\w.-]*", re.ASCII)
 _ORIGIN: Final = "hub.origin"
 """In a downloaded model: the name and revision under which the Hub listed the same files."""
-_RUN_FILES: Final = (*FILES, *TOKENIZER_EXTRAS, *PROCESSOR_CONFIGS, "model*.safetensors")
+_RUN_FILES: Final = (*FILES, *SMALL_FILES, "model*.safetensors")
 
 
 def is_hub_name(place: str) -> bool:
@@ -53,11 +53,16 @@ def download(
     try:
         return fetch_model(name, patterns, client or HubClient())
     except (HubError, OSError) as error:
-        if cached := find_fetched(name):  # it may lack the optional files
-            return cached
-        raise DataError(
-            f"there is no directory {name} here, and no model of that name could be downloaded from the Hugging Face Hub: {explained(error.__cause__ or error)}"
-        ) from error
+        return cached_after(error, name)
+
+
+def cached_after(error: Exception, name: str) -> Path:
+    """Return the cached copy of a model whose download has failed. Raises DataError."""
+    if cached := find_fetched(name):  # it may lack the optional files
+        return cached
+    raise DataError(
+        f"there is no directory {name} here, and no model of that name could be downloaded from the Hugging Face Hub: {explained(error.__cause__ or error)}"
+    ) from error
 
 
 def name_of(folder: Path) -> str | None:
@@ -129,7 +134,10 @@ def find_fetched(name: str) -> Path | None:
     from huggingface_hub import snapshot_download
     from huggingface_hub.errors import HFValidationError
 
+    names = [each for each in FILES if "*" not in each]  # a repository may have unused shards
     try:
-        return Path(snapshot_download(name, allow_patterns=list(FILES), local_files_only=True))
-    except (HFValidationError, OSError):
+        folder = Path(snapshot_download(name, allow_patterns=names, local_files_only=True))
+        weight_files(folder)  # fails if the download of a shard was interrupted
+    except (DataError, HFValidationError, OSError):
         return None
+    return folder

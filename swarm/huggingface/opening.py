@@ -19,8 +19,9 @@ from murmura.swarm.huggingface.cutting import cut_network
 from murmura.swarm.huggingface.hub import name_of
 from murmura.swarm.huggingface.mixture import mixture_of
 from murmura.swarm.huggingface.network import bare, count_parameters
+from murmura.swarm.huggingface.stored import StoredTensors
 from murmura.swarm.model_files.config import check_spec, counts_of, open_config
-from murmura.swarm.model_files.folder import check_files, files_in, has_weights
+from murmura.swarm.model_files.folder import check_files, files_in, has_weights, weight_files
 from murmura.swarm.model_files.limits import check_sequence
 from murmura.swarm.models.cut import Cut
 
@@ -48,6 +49,7 @@ def describe(
             " it from scratch, pass a directory with only its config and tokenizer"
         )
     config = stored_config(folder, tied=tied, files=files)
+    StoredTensors(weight_files(folder, files)).check()
     counts = counts_of(config)
     seen = getattr(config, "max_position_embeddings", None) or _CONTEXT
     spec = HuggingFaceSpec(

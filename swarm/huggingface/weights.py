@@ -4,19 +4,16 @@ from __future__ import annotations
 
 import copy
 import functools
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Protocol, TypeAlias
 
 import torch
-from safetensors import SafetensorError
 from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.hosting.progress import check_interrupt
 from murmura.swarm.huggingface.frozen import freeze, widened
-from murmura.swarm.state.tensor_file import TensorReader
+from murmura.swarm.huggingface.stored import StoredTensors
 
 Place: TypeAlias = Callable[[Tensor], Tensor]
 
@@ -40,8 +37,7 @@ class Weights:
 
         self._network = network
         self._folder = files[0].parent
-        with reading(self._folder):
-            self._files = {key: file for file in map(TensorReader, files) for key in file.entries}
+        self._stored = StoredTensors(files)
         rules = get_model_conversion_mapping(network)
         renamings = [rule for rule in rules if isinstance(rule, loading.WeightRenaming)]
         converters = [rule for rule in rules if isinstance(rule, loading.WeightConverter)]
@@ -51,7 +47,7 @@ class Weights:
         state = network.state_dict(keep_vars=True)
         prefix = network.base_model_prefix
         self._shapes = {name: tensor.shape for name, tensor in state.items()}
-        for key in sorted(self._files, key=loading.dot_natural_key):
+        for key in sorted(self._stored.entries, key=loading.dot_natural_key):
             name, pattern = loading.rename_source_key(key, renamings, converters, prefix, state)
             if name not in state:
                 name = key
@@ -73,9 +69,9 @@ class Weights:
         return self._sources.keys() >= set(names)
 
     def __getitem__(self, name: str) -> Tensor:
-        """Read one tensor in its stored type."""
+        """Read one tensor in its stored type, or in bfloat16 if it is stored quantized."""
         key, pattern = self._sources[name][0]
-        tensor = self._read(key) if pattern is None else self._convert(name, pattern)
+        tensor = self._stored.read(key) if pattern is None else self._convert(name, pattern)
         if tensor.shape != self._shapes[name]:
             raise self._misfit(f"{name} is {list(tensor.shape)}, not {list(self._shapes[name])}")
         return tensor
@@ -83,18 +79,13 @@ class Weights:
     def _convert(self, name: str, first_pattern: str) -> Tensor:
         converter = copy.deepcopy(self._converters[first_pattern])
         for key, pattern in self._sources[name]:
-            converter.add_tensor(name, key, pattern, functools.partial(self._read, key))
+            converter.add_tensor(name, key, pattern, functools.partial(self._stored.read, key))
         try:
             found = converter.convert(name, model=self._network, config=self._network.config)[name]
         except (KeyError, RuntimeError, ValueError) as error:
             raise self._misfit(f"{name}: {error}") from error
         tensor: Tensor = found[0] if isinstance(found, list) else found
         return tensor.contiguous()
-
-    def _read(self, key: str) -> Tensor:
-        check_interrupt()
-        with reading(self._folder):
-            return self._files[key].read(key)
 
     def _misfit(self, reason: str) -> DataError:
         return DataError(f"the weights in {self._folder} do not fit their config: {reason[:200]}")
@@ -143,12 +134,3 @@ def as_frozen(network: Any, name: str, weight: Tensor, frozen_bits: int) -> Tens
 
 def _ends(network: Any) -> tuple[nn.Module, nn.Module]:
     return network.get_input_embeddings(), network.get_output_embeddings()
-
-
-@contextmanager
-def reading(folder: Path) -> Iterator[None]:
-    """Turn a failure to read a directory's weights into a DataError."""
-    try:
-        yield
-    except (SafetensorError, OSError) as error:
-        raise DataError(f"the weights in {folder} cannot be read: {error}") from error

@@ -10,6 +10,7 @@ from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.model_files import composite
 from murmura.swarm.model_files.allowlist import allowed_config, is_tagged_float
 from murmura.swarm.model_files.folder import CONFIG, read_json
+from murmura.swarm.model_files.formats import Format
 from murmura.swarm.model_files.limits import check_integers
 from murmura.swarm.model_files.offline import offline
 
@@ -24,10 +25,7 @@ def read_config(folder: Path) -> dict[str, Any]:
     from transformers.models.auto.modeling_auto import MODEL_FOR_CAUSAL_LM_MAPPING
 
     data = read_json(folder / CONFIG)
-    if "quantization_config" in data:
-        raise DataError(
-            f"the weights in {folder} are quantized and cannot be trained: use the original model"
-        )
+    Format.of(data, folder)  # the key itself never reaches the library or an export
     kind = str(data.get("model_type"))
     is_causal = kind in CONFIG_MAPPING and CONFIG_MAPPING[kind] in MODEL_FOR_CAUSAL_LM_MAPPING
     if not is_causal and kind not in composite.TYPES:

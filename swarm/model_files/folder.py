@@ -23,6 +23,7 @@ CONFIG: Final = "config.json"
 GENERATION_CONFIG: Final = "generation_config.json"
 TOKENIZER: Final = "tokenizer.json"
 TEMPLATE: Final = "chat_template.jinja"
+INDEX: Final = "model.safetensors.index.json"
 GGUF_SUFFIX: Final = ".gguf"
 PARTIAL_LIST: Final = "partial.files"
 """Marks a directory with only some stages' weights, and lists the complete model's files."""
@@ -39,8 +40,8 @@ _SMALL: Final = (
     TEMPLATE,
 )
 _WEIGHTS: Final = re.compile(r"model(-\d{5}-of-\d{5})?\.safetensors")
-FILES: Final = (*_SMALL, "model.safetensors", "model-*.safetensors", "model.safetensors.index.json")
-"""Patterns of all files that are ever read from a model directory."""
+FILES: Final = (*_SMALL, "model.safetensors", "model-*.safetensors", INDEX)
+"""Patterns of the files that `save_pretrained` writes and a run reads."""
 TOKENIZER_EXTRAS: Final = (
     "tokenizer.model",
     "tokenizer.model.v3",
@@ -59,8 +60,9 @@ PROCESSOR_CONFIGS: Final = (
     "video_preprocessor_config.json",
 )
 """Copied to exports for the image encoder. They are never parsed, hashed or received from peers."""
+SMALL_FILES: Final = (*_SMALL, *TOKENIZER_EXTRAS, *PROCESSOR_CONFIGS, INDEX)
+"""Patterns of all that a run or its export takes from a model directory, except for weights."""
 _SINGLE: Final = "model.safetensors"
-_INDEX: Final = "model.safetensors.index.json"
 _SHARD: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,100}\.safetensors")
 _OTHER_WEIGHTS: Final = ("*.safetensors", "*.index.json", "*.gguf", "*.onnx", "*.npz", "*/*.pth")
 _CODE: Final = ("*.bin", "*.pt", "*.pth", "*.ckpt", "*.h5", "*.msgpack")
@@ -100,7 +102,7 @@ def files_in(folder: Path, version: int = 1) -> tuple[NamedFile, ...]:
         return _partial_files(folder)
     try:
         weights = [path.name for path in weight_files(folder, version)]
-        small = _SMALL if version == 1 else (*_SMALL, *TOKENIZER_EXTRAS, _INDEX)
+        small = _SMALL if version == 1 else (*_SMALL, *TOKENIZER_EXTRAS, INDEX)
         names = [*weights, *(name for name in small if (folder / name).is_file())]
         if lacking := [name for name in (CONFIG, TOKENIZER) if name not in names]:
             raise DataError(f"{folder} has no {lacking[0]}: save model and tokenizer there first")
@@ -112,7 +114,7 @@ def files_in(folder: Path, version: int = 1) -> tuple[NamedFile, ...]:
         others = (path for pattern in _OTHER_WEIGHTS for path in sorted(folder.glob(pattern)))
         if version > 1 and not weights and (other := next(others, None)):
             raise DataError(
-                f"{folder} has {other.name}, but neither {_SINGLE} nor {_INDEX}: load the model with"
+                f"{folder} has {other.name}, but neither {_SINGLE} nor {INDEX}: load the model with"
                 " transformers, and write it with save_pretrained"
             )
         return tuple(_hashed(folder / name) for name in sorted(names))
@@ -148,22 +150,22 @@ def weights_named_by(folder: Path, present: Collection[str]) -> list[str]:
     """Return which of a model's files `transformers` would load. Reads only its index. Raises DataError."""
     if _SINGLE in present:
         return [_SINGLE]
-    if _INDEX not in present:
+    if INDEX not in present:
         return weights_among(list(present))
     names = sorted(set(shards_by_tensor(folder).values()))
     for name in names:
         if not (_SHARD.fullmatch(name) and name in present):
-            raise DataError(f"{folder / _INDEX} lists {name[:120]!a}, which is not a shard there")
+            raise DataError(f"{folder / INDEX} lists {name[:120]!a}, which is not a shard there")
     return names
 
 
 def shards_by_tensor(folder: Path) -> dict[str, str]:
     """Return a model's index; empty if it has none. Raises DataError."""
-    if not (folder / _INDEX).is_file():
+    if not (folder / INDEX).is_file():
         return {}
-    shards = read_json(folder / _INDEX).get("weight_map")
+    shards = read_json(folder / INDEX).get("weight_map")
     if not isinstance(shards, dict):
-        raise DataError(f"{folder / _INDEX} has no weight_map")
+        raise DataError(f"{folder / INDEX} has no weight_map")
     return {tensor: str(shard) for tensor, shard in shards.items()}
 
 
@@ -189,7 +191,7 @@ def is_model_file(name: str, version: int) -> bool:
     """Tell whether a run's list of model files may contain this name."""
     if version == 1:
         return name in _SMALL or bool(_WEIGHTS.fullmatch(name))
-    return name in (*_SMALL, *TOKENIZER_EXTRAS, _INDEX) or bool(_SHARD.fullmatch(name))
+    return name in (*_SMALL, *TOKENIZER_EXTRAS, INDEX) or bool(_SHARD.fullmatch(name))
 
 
 def small_files_among(names: Sequence[str]) -> list[str]:
@@ -228,7 +230,7 @@ def _partial_files(folder: Path) -> tuple[NamedFile, ...]:
 
 def read_json(path: Path) -> dict[str, Any]:
     """Read a small file of settings. Raises DataError."""
-    limit = _LIST_BYTES_MAX if path.name in ("tokenizer_config.json", _INDEX) else _CONFIG_BYTES_MAX
+    limit = _LIST_BYTES_MAX if path.name in ("tokenizer_config.json", INDEX) else _CONFIG_BYTES_MAX
     try:
         if path.stat().st_size > limit:
             raise DataError(f"{path} is larger than any config")

@@ -37,6 +37,12 @@ _DTYPES: Final = {
 _NAMES: Final = {code: name for name, code in _DTYPES.items()}
 
 
+def dtype_of(code: str) -> torch.dtype:
+    """Return the type that a header names. Raises KeyError."""
+    dtype: torch.dtype = getattr(torch, _NAMES[code])
+    return dtype
+
+
 def header_of(specs: Mapping[str, TensorSpec], metadata: Mapping[str, str]) -> bytes:
     """Return the start of a file whose tensors follow in the order of `specs`."""
     header: dict[str, Any] = {"__metadata__": dict(metadata)}
@@ -83,7 +89,12 @@ class TensorReader:
         entry = self.entries.get(name)
         if entry is None or entry["dtype"] not in _NAMES:
             raise SafetensorError(f"{name} is missing, or of an unsupported type")
-        tensor = torch.empty(entry["shape"], dtype=getattr(torch, _NAMES[entry["dtype"]]))
+        return self.read_as(name, dtype_of(entry["dtype"]))
+
+    def read_as(self, name: str, dtype: torch.dtype) -> Tensor:
+        """Interpret a tensor's bytes as a type of the same size."""
+        entry = self.entries[name]
+        tensor = torch.empty(entry["shape"], dtype=dtype)
         with self._path.open("rb") as file:
             file.seek(self._data_start + entry["data_offsets"][0])
             for block in spool.blocks(tensor):

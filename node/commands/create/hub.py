@@ -19,13 +19,14 @@ def model_on_disk(
     model: str, say: Callable[[str], None] = say_on_stderr, meter: Meter | None = None
 ) -> str:
     """Return a model's local path, downloading a Hugging Face Hub model first. Raises ConfigError."""
-    from murmura.swarm.huggingface.hub import download, is_hub_name
+    from murmura.swarm.huggingface.downloading import download_model
+    from murmura.swarm.huggingface.hub import is_hub_name
 
     if not is_hub_name(model):
         return model
     say(f"{model} is not a local directory; fetching it from the Hugging Face Hub")
     try:
-        return str(download(model, client=HubClient(say=say, meter=meter)))
+        return str(download_model(model, HubClient(say=say, meter=meter)))
     except DataError as error:
         raise ConfigError(str(error)) from error
 

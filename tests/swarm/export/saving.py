@@ -20,9 +20,10 @@ def export(
     merge: bool = False,
     tied: bool | None = None,
     step: int = 1,
+    files: int = 1,
 ) -> torch.Tensor:
     """Perturb a model in place of training, export it, and return its logits."""
-    spec, _ = describe(source, tied=tied, rank=rank)
+    spec, _ = describe(source, tied=tied, rank=rank, files=files)
     module = build(spec, WHOLE, 0).eval()
     trained = {name: p.detach() for name, p in module.named_parameters() if p.requires_grad}
     generator = torch.Generator().manual_seed(step)

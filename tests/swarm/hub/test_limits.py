@@ -118,7 +118,7 @@ def test_the_run_command_meters_what_the_operator_names(
     monkeypatch.chdir(tmp_path)
     Path("run.toml").touch()
     Path("source").mkdir()
-    for name in ("train.txt", "model.safetensors"):
+    for name in ("config.json", "tokenizer.json") if MODEL in words else ("train.txt",):
         Path("source", name).write_bytes(b"Ahoy\n" * 400_000)
     serve(tmp_path / "source", kind="model" if MODEL in words else "dataset")
     assert cli(["run", *words, "--state-dir", "state", "--traffic-gb-month", "0.001"]) != 0

@@ -1,0 +1,44 @@
+"""Downloads a whole Hub model, once its config and headers show that it can be loaded."""
+
+from __future__ import annotations
+
+import tempfile
+from pathlib import Path
+
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.files.hub_model import HubModel, IncompleteModelError
+from murmura.swarm.hub.client import HubClient
+from murmura.swarm.hub.errors import HubError
+from murmura.swarm.huggingface.hub import cached_after, download, find_revision
+from murmura.swarm.model_files.config import open_config
+from murmura.swarm.model_files.folder import SMALL_FILES, SPARSE_SUFFIX, weight_files
+
+
+def download_model(name: str, client: HubClient) -> Path:
+    """Like `download`, with exactly the weight files that `transformers` loads. Raises DataError."""
+    try:
+        model = HubModel.at(name, "", uses_token=True, client=client).pinned()
+        cached = find_revision(name, model.repository.revision)
+        weights = weight_files(cached) if cached else _checked_weights(model)
+    except IncompleteModelError:
+        raise
+    except (HubError, OSError) as error:
+        return cached_after(error, name)
+    names = (path.name.removesuffix(SPARSE_SUFFIX) for path in weights)
+    return download(name, patterns=(*SMALL_FILES, *names), client=client)
+
+
+def _checked_weights(model: HubModel) -> list[Path]:
+    from murmura.swarm.huggingface.stored import StoredTensors  # loads torch
+
+    with tempfile.TemporaryDirectory(prefix="murmura-model-") as temporary:
+        folder = Path(temporary)
+        try:
+            weights = model.write_headers(folder)
+            open_config(folder)
+            StoredTensors(weights).check()
+        except HubError:
+            raise
+        except DataError as error:
+            raise DataError(str(error).replace(temporary, model.repository.name)) from error
+    return weights
