@@ -25,6 +25,7 @@ from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface.causal_lm import untie
+from murmura.swarm.huggingface.experts import separate_adapters
 from murmura.swarm.huggingface.frozen import FrozenWeight
 from murmura.swarm.huggingface.hub import find_fetched, find_revision, is_hub_name, name_of
 from murmura.swarm.model_files.composite import DECODER, composite_name, text_name
@@ -93,6 +94,7 @@ def add_adapters(network: nn.Module, lora: LoraSpec) -> nn.Module:
     except ValueError as error:
         raise DataError(f"model.lora.targets: {str(error)[:200]}") from error
     initialize_adapters(network)
+    separate_adapters(network)
     return network
 
 

@@ -14,6 +14,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.sequences import PADDING
 from murmura.swarm.hosting.device import device_of, send
 from murmura.swarm.huggingface.drawn import redraw
+from murmura.swarm.huggingface.experts import route_experts
 from murmura.swarm.huggingface.frozen import FrozenWeight
 from murmura.swarm.huggingface.fused import fuse_adapters
 from murmura.swarm.huggingface.loss import row_sums, token_losses
@@ -259,6 +260,7 @@ def bare(config: PreTrainedConfig, torch_seed: int = 0) -> nn.Module:
             raise
         except Exception as error:  # many values are first used when the layers are built
             raise config_error(error, config.to_dict()) from error
+    route_experts(network)
     return cast("nn.Module", network)
 
 

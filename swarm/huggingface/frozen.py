@@ -116,6 +116,21 @@ class FrozenWeight(Tensor):
         values = self._rows(slice(None))
         return values.mT if self.transposed else values
 
+    def matrices(self, indices: list[int]) -> Iterator[Tensor]:
+        """Yield these matrices of a stack. Small ones are widened several at a time."""
+        count = self._elements_at_once // self.shape[1:].numel()
+        if not count:
+            yield from (self[index] for index in indices)
+            return
+        for group in torch.split(torch.tensor(indices, dtype=torch.long).to(self.device), count):
+            advance()
+            values = self._rows(group)
+            yield from values.mT if self.transposed else values
+
+    @property
+    def _elements_at_once(self) -> int:
+        return _CPU_ELEMENTS if self.is_cpu else _DEVICE_ELEMENTS
+
     def _rows(self, index: slice | Tensor) -> Tensor:
         if self.scales is None:
             return self.stored[index].to(self.dtype)
@@ -123,7 +138,7 @@ class FrozenWeight(Tensor):
 
     def _product(self, x: Tensor) -> Tensor:
         """Return `x @ self`."""
-        elements = _CPU_ELEMENTS if self.is_cpu else _DEVICE_ELEMENTS
+        elements = self._elements_at_once
         if self.numel() <= elements:
             return x @ self.widened()
         result = x.new_zeros(len(x), self.size(1))

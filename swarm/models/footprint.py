@@ -46,10 +46,13 @@ def trained_parameters(model: Transformer, cut: Cut) -> int:
     """Count those that are trained. For adapters, this assumes layers like Llama's."""
     if model.lora is None:
         return parameters_of(model, cut)
-    all_linear = 7 * model.width + model.layer_parameters // model.width
-    per_rank = min(all_linear, 4 * model.width * len(model.lora.targets))
-    if model.lora.expert_targets:  # each expert has its own, and is often narrower than the model
-        per_rank += 3 * model.layer_parameters // model.width
+    features = model.layer_parameters // model.width
+    routed = _expert_features(model)
+    per_rank = min(7 * model.width + features - routed, 4 * model.width * len(model.lora.targets))
+    if model.lora.expert_targets:  # each expert has two; older runs do not state their number
+        per_rank += (
+            routed + 2 * model.width * model.mixture.experts if model.mixture else 3 * features
+        )
     return model.lora.rank * per_rank * len(cut.layers)
 
 
@@ -78,12 +81,7 @@ def optimizer_vectors(optimizer: OptimizerSpec) -> float:
 
 
 def temporary_bytes(model: Transformer, cut: Cut) -> int:
-    """Return what autograd holds while it adds up the gradient of an embedding or a head.
-
-    For adapters on experts, it is one layer's weights, their sum with the adapters and its gradient.
-    """
-    if _adapts_experts(model):
-        return 3 * model.layer_parameters * DTYPE_BYTES[model.dtype]
+    """Return what autograd holds while it adds up the gradient of an embedding or a head."""
     if frozen_bytes(model, cut) or not (cut.is_first or cut.is_last):
         return 0
     return 3 * model.vocabulary * model.width * DTYPE_BYTES[model.dtype]
@@ -119,21 +117,16 @@ class Activations:
     """What remains of a layer that is recomputed."""
     logit_bytes: int
     can_save: bool
-    expert_bytes: int = 0
-    """Per layer, not per token: the sum of its experts and their adapters, unless it is recomputed."""
 
     @classmethod
     def of(cls, model: Transformer, cut: Cut) -> Activations:
         size = DTYPE_BYTES[model.dtype]
-        # In a mixture of experts, a token passes through only a few experts.
-        features = min(model.layer_parameters // model.width, 32 * model.width)
         return cls(
             layers=len(cut.layers),
-            layer_bytes=size * (10 * model.width + 2 * features),
+            layer_bytes=size * (10 * model.width + 2 * _token_features(model)),
             input_bytes=size * model.width,
             logit_bytes=size * _LOGIT_COPIES * model.vocabulary * cut.is_last,
             can_save=model.can_recompute,
-            expert_bytes=size * model.layer_parameters * _adapts_experts(model),
         )
 
     def size(self, tokens: int, savings: Savings) -> int:
@@ -144,17 +137,15 @@ class Activations:
         logits = tokens * self.logit_bytes
         if savings.chunked_loss:
             logits = min(logits, 4 * _LOGIT_COPIES * savings.chunk_logits)
-        return tokens * layers + logits + (self.layers - recomputed) * self.expert_bytes
+        return tokens * layers + logits
 
     def tokens_within(self, budget: int) -> int:
         """Return how many tokens fit without savings."""
-        return budget // (self.size(1, Savings()) - self.size(0, Savings()))
+        return budget // self.size(1, Savings())
 
     def savings(self, tokens: int, budget: int, *, on_cpu: bool = True) -> Savings:
         """Return the fewest savings with which a microbatch fits, or all of them."""
         chunk = LOSS_CHUNK_LOGITS if on_cpu else self._gpu_chunk_logits(tokens, budget)
-        if self.expert_bytes and self.size(tokens, Savings()) > budget:
-            return Savings(tokens > self.tokens_within(budget), self.layers, chunk)
         if not self.can_save or tokens <= self.tokens_within(budget):
             return Savings()
         excess = self.size(tokens, Savings(chunked_loss=True, chunk_logits=chunk)) - budget
@@ -185,8 +176,19 @@ def microbatch_tokens(model: Transformer, budget: int | None, *, on_cpu: bool) -
     return min(fitting, enough) if on_cpu else fitting
 
 
-def _adapts_experts(model: Transformer) -> bool:
-    return bool(model.lora and model.lora.expert_targets)
+def _expert_features(model: Transformer) -> int:
+    """Return the parameters of a layer's experts per unit of width."""
+    return model.mixture.parameters // (model.layers * model.width) if model.mixture else 0
+
+
+def _token_features(model: Transformer) -> int:
+    """Return the values that a layer's matrices compute for one token."""
+    features = model.layer_parameters // model.width
+    if (mixture := model.mixture) is None:
+        return min(features, 32 * model.width)  # older runs do not say that they are mixtures
+    routed = _expert_features(model)
+    # Each chosen expert also gets its own copy of the token.
+    return features - routed + mixture.active * (routed // mixture.experts + model.width)
 
 
 def _end_parameters(model: Transformer, cut: Cut) -> int:

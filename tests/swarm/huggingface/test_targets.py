@@ -5,7 +5,7 @@ import pytest
 from murmura.node.errors import ConfigError
 from murmura.node.stored.run_file.reading import check_data
 from murmura.swarm.huggingface.opening import stage_outline
-from murmura.swarm.models.footprint import Activations, trained_parameters, whole
+from murmura.swarm.models.footprint import trained_parameters, whole
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.huggingface.current import write_current
 from testkit.swarm.huggingface.families import write_family
@@ -38,9 +38,5 @@ def test_experts_get_adapters_whose_memory_is_counted(tmp_path):
     data = write_rows(tmp_path / "faq.jsonl", faq(3))
     model = new(data, write_current("qwen3_moe", tmp_path / "m"), rank=2).model
     assert model.lora.expert_targets == ("experts.down_proj", "experts.gate_up_proj")
-    activations = Activations.of(model, whole(model))
-    copies = 4 * model.layers * model.layer_parameters
-    assert activations.savings(1, copies).recomputed_layers == model.layers
-    assert activations.savings(1, 2 * copies).recomputed_layers == 0
     adapters = (p for p in stage_outline(model, whole(model)).parameters() if p.requires_grad)
-    assert 1 <= trained_parameters(model, whole(model)) / sum(p.numel() for p in adapters) < 3
+    assert 1 <= trained_parameters(model, whole(model)) / sum(p.numel() for p in adapters) < 1.2

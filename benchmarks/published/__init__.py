@@ -1,0 +1,1 @@
+"""Published checkpoints, and above all mixtures."""

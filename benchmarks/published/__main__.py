@@ -1,0 +1,71 @@
+"""Published checkpoints, and the cost of their experts: `python -m benchmarks.published --json`.
+
+docs/results.md describes the method. Needs Linux, and the extras `huggingface` and `quantization`.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from benchmarks.bounds import outside
+from benchmarks.published import experts, mixtures, real, stage_memory
+from benchmarks.workers import processor
+
+AT_LEAST: Final = {"expert_token_speedup": 20, "expert_training_speedup": 2}
+AT_MOST: Final = {
+    "expert_token_error": 1e-5,
+    "expert_training_error": 1e-5,
+    "stage_forecast_error": 0.2,
+}
+REAL_AT_LEAST: Final = {"gain_ratio_to_one_process": 0.95}
+REAL_AT_MOST: Final = {"audits_failed": 0}
+
+
+@click.command(help=__doc__)
+@click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
+@click.option("--real", "is_real", is_flag=True, help=f"Tune {real.MODEL} instead.")
+@click.option(
+    "--data",
+    type=click.Path(path_type=Path),
+    help="For --real: a directory with GSM8K's train.jsonl and test.jsonl.",
+)
+@click.option(
+    "--keep", type=click.Path(path_type=Path), help="A new directory for logs and checkpoints."
+)
+def main(*, as_json: bool, is_real: bool, data: Path | None, keep: Path | None) -> None:
+    """Measure, print, and exit 1 if a figure misses its bound."""
+    if is_real != (data is not None):
+        raise click.UsageError("--real and --data DIR need each other")
+    started_s = time.monotonic()
+    with tempfile.TemporaryDirectory(prefix="murmura-") as temporary:  # sockets need a short path
+        folder = (keep or Path(temporary)).absolute()
+        folder.mkdir(exist_ok=True)
+        if data is not None:
+            found = real.figures(folder, data)
+            broken = outside(found, REAL_AT_LEAST, REAL_AT_MOST)
+        else:
+            found = _measure(folder)
+            broken = outside(found, AT_LEAST, AT_MOST)
+    result = {key: float(f"{v:.4g}") if isinstance(v, float) else v for key, v in found.items()}
+    seconds = round(time.monotonic() - started_s)
+    print(json.dumps(result | {"seconds": seconds, "ok": not broken, **processor()}))
+    for line in broken:
+        click.echo(line, err=True)
+    sys.exit(1 if broken else 0)
+
+
+def _measure(folder: Path) -> dict[str, Any]:
+    qwen = mixtures.write_mixture(folder / "qwen", mixtures.QWEN)
+    granite = mixtures.write_mixture(folder / "granite", mixtures.GRANITE)
+    return experts.figures(qwen) | stage_memory.figures(folder, qwen, granite)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,57 @@
+"""Tiny mixtures, and the reference for Murmura's experts function."""
+
+import torch
+
+from murmura.protocols.run.model import LoraSpec
+from murmura.swarm.huggingface import frozen
+from murmura.swarm.huggingface.adapters import add_adapters, linear_layers
+from murmura.swarm.huggingface.causal_lm import bare
+from testkit.swarm.huggingface.folders import transformers
+from testkit.swarm.huggingface.matrix import TEXT
+
+KINDS = {
+    "qwen3_moe": {"num_experts": 8, "moe_intermediate_size": 128},
+    "gpt_oss": {"num_local_experts": 8},  # transposed, with biases and its own gate
+    "nemotron_h": {  # without a gate
+        "layers_block_type": ["moe"],
+        "n_routed_experts": 8,
+        "moe_intermediate_size": 128,
+        "moe_shared_expert_intermediate_size": 64,
+    },
+    "llama4_text": {"num_local_experts": 8},  # its experts cannot be replaced
+}
+TOKENS = torch.tensor([[3, 5, 7]])
+"""Too few to reach every expert."""
+
+
+def mixture(kind="qwen3_moe", *, bits=32, rank=0):
+    sizes = TEXT | {"vocab_size": 16, "num_hidden_layers": 1, "num_experts_per_tok": 2}
+    network = bare(transformers.CONFIG_MAPPING[kind](**sizes | KINDS[kind]))
+    torch.manual_seed(0)
+    for name, weight in list(network.named_parameters()):
+        if ".experts." in name:
+            values = torch.nn.init.normal_(weight, std=0.1).detach()
+            if rank:
+                owner, _, attribute = name.rpartition(".")
+                stored = torch.nn.Parameter(frozen.freeze(values, bits), requires_grad=False)
+                setattr(network.get_submodule(owner), attribute, stored)
+    if rank:
+        targets = tuple(name for name in linear_layers(network) if "_proj" in name)
+        add_adapters(network, LoraSpec(rank=rank, alpha=2.0 * rank, targets=targets))
+        for adapter in trained(network):
+            torch.nn.init.normal_(adapter, std=0.1)
+    return network
+
+
+def trained(network):
+    return [weight for weight in network.parameters() if weight.requires_grad]
+
+
+def use_library_experts(module, implementation="grouped_mm"):
+    """Restore the functions of `transformers` and `peft` in a module, and return it."""
+    for each in module.modules():
+        if hasattr(each, "parameter_name"):
+            vars(each).pop("forward", None)
+        elif hasattr(each, "has_gate"):
+            each.config._experts_implementation = implementation
+    return module
