@@ -64,7 +64,7 @@ def _sees_later_tokens(config: PreTrainedConfig) -> bool:
 
 
 def _narrow(config: PreTrainedConfig) -> PreTrainedConfig:
-    return tiny_config(config, layers=min(_LAYERS, config.num_hidden_layers), is_thin=True)
+    return tiny_config(config, layers=min(_LAYERS, config.num_hidden_layers))
 
 
 def _shallow(config: PreTrainedConfig) -> PreTrainedConfig:

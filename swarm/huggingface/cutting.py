@@ -1,8 +1,8 @@
 """Splits any causal language model between its decoder layers.
 
 The model's classes are unchanged: a stage keeps some of the layers and takes activations in place of
-embeddings. Equivalence with the whole model is tested on a tiny copy that keeps every other value of
-the model's config.
+embeddings. Equivalence with the whole model is tested on a tiny copy that keeps all layers, and all
+settings except sizes.
 """
 
 from __future__ import annotations
@@ -16,7 +16,14 @@ import torch
 from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.causal_lm import CausalLm, bare, build_whole, open_weights, skeleton
+from murmura.swarm.huggingface.causal_lm import (
+    CausalLm,
+    bare,
+    build_whole,
+    count_parameters,
+    open_weights,
+    skeleton,
+)
 from murmura.swarm.huggingface.decoding import DecoderCache
 from murmura.swarm.huggingface.drawn import initialize, redraw
 from murmura.swarm.huggingface.tiny import TINY_VOCABULARY, tiny_config
@@ -31,6 +38,8 @@ if TYPE_CHECKING:
 
 _TINY_TOKENS: Final = 12
 _STAGES: Final = 3
+_PARAMETERS_MAX: Final = 25_000_000
+"""For the tiny copy. Its trial takes about 20 bytes per parameter."""
 _WHOLE_MODES: Final = "(collective and gossip train it whole)"
 _ACROSS_LAYERS: Final = {
     "num_kv_shared_layers": "reuse the keys and values of earlier layers",
@@ -150,7 +159,13 @@ def check_cached(folder: Path) -> None:
 
 
 def _tiny(config: PreTrainedConfig) -> PreTrainedConfig:
-    return tiny_config(config, layers=max(_STAGES, config.num_hidden_layers))
+    tiny = tiny_config(config, layers=max(_STAGES, config.num_hidden_layers))
+    if (count := count_parameters(tiny)) > _PARAMETERS_MAX:
+        raise DataError(
+            f"a pipeline cannot test its split of this {config.model_type!r} model, whose smallest"
+            f" copy has {count:,} parameters {_WHOLE_MODES}"
+        )
+    return tiny
 
 
 def _trial(config: PreTrainedConfig) -> tuple[CausalLm, list[CausalLm], Tensor]:

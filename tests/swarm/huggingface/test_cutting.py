@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 import json
 from pathlib import Path
-from typing import Any
 
 import pytest
 import torch
@@ -37,12 +36,22 @@ def test_only_the_first_stage_applies_the_embedding_multiplier(tmp_path: Path, k
     cutting.check_cached(folder)
 
 
-@pytest.mark.parametrize(("kind", "config"), [("opt", {}), ("ctrl", {})])
-def test_what_does_not_cut_equal_is_refused_by_name(
-    tmp_path: Path, kind: str, config: dict[str, Any]
-) -> None:
+@pytest.mark.parametrize("kind", ["opt", "ctrl"])
+def test_what_does_not_cut_equal_is_refused_by_name(tmp_path: Path, kind: str) -> None:
     with pytest.raises(DataError, match=f"(?i){kind}"):
-        check_cut(folder_of(tmp_path / kind, kind, **config))
+        check_cut(folder_of(tmp_path / kind, kind))
+
+
+def test_a_model_with_fewer_layers_than_the_trial_has_stages_is_cut(tmp_path: Path) -> None:
+    check_cut(folder_of(tmp_path / "model", "qwen3", num_hidden_layers=2))
+
+
+def test_a_copy_that_stays_large_is_not_built(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cutting, "bare", None)
+    with pytest.raises(DataError, match=r"smallest copy has 67,\d+,\d+ parameters"):
+        check_cut(folder_of(tmp_path / "model", "gpt2", max_position_embeddings=1 << 20))
 
 
 @pytest.mark.sampled
