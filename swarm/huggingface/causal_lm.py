@@ -22,8 +22,8 @@ from murmura.swarm.huggingface.meta import meta_parameters
 from murmura.swarm.huggingface.mixture import Balance, with_loss
 from murmura.swarm.huggingface.recomputation import recomputing
 from murmura.swarm.huggingface.stored import StoredTensors
-from murmura.swarm.huggingface.weights import Place, Tensors, Weights, fill
-from murmura.swarm.model_files.composite import TYPES, composite_name
+from murmura.swarm.huggingface.weights import Place, Tensors, Weights, fill, refuse_lacking
+from murmura.swarm.model_files.composite import TYPES, composite_name, text_name
 from murmura.swarm.model_files.config import config_error, open_composite, open_config
 from murmura.swarm.model_files.extra import quietly
 from murmura.swarm.model_files.folder import is_partial, weight_files
@@ -217,6 +217,16 @@ def open_weights(folder: Path, files: int, network: Any, *, partial: bool = Fals
     return _TextPart(found) if is_part else found
 
 
+@offline()
+def check_weights(folder: Path, paths: list[Path]) -> None:
+    """Compare the headers of a model's weight files with its config. Raises DataError."""
+    whole = open_composite(folder)
+    config = whole or open_config(folder)
+    network = outline(config)
+    names = [name for name in network.state_dict() if whole is None or text_name(name)]
+    Weights(paths, network, tied=config.tie_word_embeddings).check(names)
+
+
 @dataclass(frozen=True, slots=True)
 class _TextPart:
     whole: Tensors
@@ -284,8 +294,6 @@ def _with_weights(
         raise DataError(
             f"the weights in {files[0].parent} do not fit their config: {str(error)[:200]}"
         ) from error
-    if lacking := sorted(key for key in told["missing_keys"] if needed is None or key in needed):
-        raise DataError(
-            f"the weights in {files[0].parent} lack {len(lacking)} tensors of the model, {lacking[0]} among them"
-        )
+    lacking = [key for key in told["missing_keys"] if needed is None or key in needed]
+    refuse_lacking(files[0].parent, lacking)
     return cast("nn.Module", network).train()

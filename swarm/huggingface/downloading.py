@@ -10,7 +10,6 @@ from murmura.swarm.files.hub_model import HubModel, IncompleteModelError
 from murmura.swarm.hub.client import HubClient
 from murmura.swarm.hub.errors import HubError
 from murmura.swarm.huggingface.hub import cached_after, download, find_revision
-from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.folder import SMALL_FILES, SPARSE_SUFFIX, weight_files
 
 
@@ -29,14 +28,15 @@ def download_model(name: str, client: HubClient) -> Path:
 
 
 def _checked_weights(model: HubModel) -> list[Path]:
-    from murmura.swarm.huggingface.stored import StoredTensors  # loads torch
+    from murmura.swarm.huggingface.causal_lm import check_weights  # loads torch
+    from murmura.swarm.huggingface.causality import check_causal
 
     with tempfile.TemporaryDirectory(prefix="murmura-model-") as temporary:
         folder = Path(temporary)
         try:
             weights = model.write_headers(folder)
-            open_config(folder)
-            StoredTensors(weights).check()
+            check_causal(folder)
+            check_weights(folder, weights)
         except HubError:
             raise
         except DataError as error:

@@ -82,6 +82,18 @@ class StoredTensors:
             if is_supported(key, entry)
         }
 
+    def outline(self, key: str) -> Tensor:
+        """Return a tensor of this shape on the meta device."""
+        return torch.empty(self.entries[key].shape, device="meta")
+
+    def equal(self, *keys: str) -> bool:
+        """Compare two tensors. If they are stored alike, neither is held in memory."""
+        first, second = keys
+        if self.entries[first] != self.entries[second]:
+            return torch.equal(self.read(first), self.read(second))
+        with reading(self._folder):
+            return all(map(bytes.__eq__, *(self._files[key].chunks(key) for key in keys)))
+
     def _check(self, key: str) -> None:
         if not is_supported(key, entry := self.entries[key]):
             raise DataError(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import functools
+import re
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Protocol, TypeAlias
@@ -62,7 +63,25 @@ class Weights:
     def has_own_head(self) -> bool:
         """Tell whether the files have both an embedding and a head, with different values."""
         ends = self._stored_ends
-        return len(ends) == 2 and not torch.equal(self[ends[0]], self[ends[1]])
+        return len(ends) == 2 and not self._stored.equal(*(self._sources[n][0][0] for n in ends))
+
+    def check(self, names: Iterable[str]) -> None:
+        """Check from the headers alone that the files supply these tensors, in the right shapes."""
+        self._stored.check()
+        found: dict[str, Tensor] = {}
+        for name in self._sources.keys() & self._shapes.keys():
+            found |= self._converted(name, self._stored.outline)
+        defaults = self._network._keys_to_ignore_on_load_missing or ()
+        aliases = self._network.all_tied_weights_keys
+        lacking = []
+        for name in names:
+            if name in found:
+                self._checked(name, found[name])
+            elif not any(re.search(default, name) for default in defaults):
+                shared = aliases.get(name, name)
+                if not any(aliases.get(other, other) == shared for other in found):
+                    lacking.append(name)
+        refuse_lacking(self._folder, lacking)
 
     def covers(self, names: Iterable[str]) -> bool:
         """Tell whether each of these tensors can be read by itself."""
@@ -70,25 +89,39 @@ class Weights:
 
     def __getitem__(self, name: str) -> Tensor:
         """Read one tensor in its stored type, or in bfloat16 if it is stored quantized."""
-        key, pattern = self._sources[name][0]
-        tensor = self._stored.read(key) if pattern is None else self._convert(name, pattern)
+        return self._checked(name, self._converted(name, self._stored.read)[name]).contiguous()
+
+    def _checked(self, name: str, tensor: Tensor) -> Tensor:
         if tensor.shape != self._shapes[name]:
             raise self._misfit(f"{name} is {list(tensor.shape)}, not {list(self._shapes[name])}")
         return tensor
 
-    def _convert(self, name: str, first_pattern: str) -> Tensor:
-        converter = copy.deepcopy(self._converters[first_pattern])
+    def _converted(self, name: str, read: Callable[[str], Tensor]) -> dict[str, Tensor]:
+        """Return a tensor, and any others that are split from the same source."""
+        key, pattern = self._sources[name][0]
+        if pattern is None:
+            return {name: read(key)}
+        converter = copy.deepcopy(self._converters[pattern])
         for key, pattern in self._sources[name]:
-            converter.add_tensor(name, key, pattern, functools.partial(self._stored.read, key))
+            converter.add_tensor(name, key, pattern, functools.partial(read, key))
         try:
-            found = converter.convert(name, model=self._network, config=self._network.config)[name]
+            found = converter.convert(name, model=self._network, config=self._network.config)
+            return {
+                n: found[n][0] if isinstance(found[n], list) else found[n] for n in (name, *found)
+            }
         except (KeyError, RuntimeError, ValueError) as error:
             raise self._misfit(f"{name}: {error}") from error
-        tensor: Tensor = found[0] if isinstance(found, list) else found
-        return tensor.contiguous()
 
     def _misfit(self, reason: str) -> DataError:
         return DataError(f"the weights in {self._folder} do not fit their config: {reason[:200]}")
+
+
+def refuse_lacking(folder: Path, names: Sequence[str]) -> None:
+    """Raise DataError if there are any names."""
+    if names:
+        raise DataError(
+            f"the weights in {folder} lack {len(names)} tensors of the model, {min(names)} among them"
+        )
 
 
 @torch.no_grad()

@@ -101,3 +101,11 @@ class TensorReader:
                 if file.readinto(block.view(torch.uint8).numpy().data) != block.nbytes:
                     raise SafetensorError(f"the file ends within {name}")
         return tensor
+
+    def chunks(self, name: str, size: int = 1 << 20) -> Iterator[bytes]:
+        """Yield a tensor's bytes."""
+        start, stop = self.entries[name]["data_offsets"]
+        with self._path.open("rb") as file:
+            file.seek(self._data_start + start)
+            for offset in range(start, stop, size):
+                yield file.read(min(size, stop - offset))

@@ -27,7 +27,7 @@ from murmura.swarm.files.hub_model import HubModel
 from murmura.swarm.files.weights import weights_digest
 from murmura.swarm.hub.client import HubClient
 from murmura.swarm.hub.errors import HubError
-from murmura.swarm.huggingface.causal_lm import outline
+from murmura.swarm.huggingface.causal_lm import check_weights, outline
 from murmura.swarm.huggingface.causality import check_causal
 from murmura.swarm.huggingface.cutting import check_cut
 from murmura.swarm.huggingface.gguf import unpack_gguf
@@ -70,6 +70,8 @@ class ModelFolder:
             self.spec, self.has_weights = self._describe(choices)
         if not choices.size:
             check_causal(path)
+        if self.has_weights:
+            check_weights(path, weight_files(path))
         config = self._config
         if choices.stages:
             if not self.spec.has_balance:
