@@ -396,6 +396,7 @@ RENAMED: Final = {
     "swarm.data.shards.opening:open_shards": "swarm.kinds.opening:open_text",
     "swarm.huggingface.chat:TEMPLATE": "swarm.model_files.folder:TEMPLATE",
     "swarm.huggingface.chat:has_template": "swarm.model_files.folder:has_template",
+    "swarm.huggingface.weights:reading": "swarm.huggingface.stored:reading",
     "swarm.kinds.models.registry:BuildInstalled": "swarm.kinds.models.installed:BuildInstalled",
     "swarm.kinds.models.registry:ENTRY_POINT_GROUP": "swarm.kinds.models.installed:ENTRY_POINT_GROUP",
     "swarm.kinds.models.registry:UnknownModelError": "swarm.kinds.models.base:UnknownModelError",

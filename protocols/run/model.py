@@ -346,8 +346,8 @@ class HuggingFaceSpec(ModelSettings):
     """The model is a mixture of experts."""
     base_bits: Literal[4, 8, 16, 32] = 32
     """Maximum bits per frozen weight. 16 is lossless for a model published in 16 bits."""
-    files: Literal[1, 2] = 1
-    """Which files the hash covers. Version 2 adds all tokenizer files and follows the shard index."""
+    files: Literal[1, 2, 3] = 1
+    """Which files the hash covers. Version 2 adds all tokenizer files and follows the shard index; 3 adds `chat_template.json`."""
     hub: Annotated[str, Size(0, 200)] = ""
     """The model's name on the Hugging Face Hub, from which each node fetches what it needs."""
     revision: Annotated[str, Size(0, 40)] = ""
@@ -364,8 +364,8 @@ class HuggingFaceSpec(ModelSettings):
             raise SchemaError("revision", "must be a commit of 40 hex digits")
         if self.mixture is not None and self.mixture.parameters >= self.parameters:
             raise SchemaError("mixture.parameters", "must be fewer than the model's")
-        if self.hub and self.files != 2:
-            raise SchemaError("files", "must be 2 for a model from the Hub")
+        if self.hub and self.files < 2:
+            raise SchemaError("files", "must be 2 or 3 for a model from the Hub")
 
     def learns_from(self, data: DataSettings) -> bool:
         return data.is_text

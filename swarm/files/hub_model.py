@@ -21,6 +21,7 @@ from murmura.swarm.model_files.folder import (
     OUTLINE,
     PARTIAL_LIST,
     PROCESSOR_CONFIGS,
+    PROCESSOR_TEMPLATE,
     SPARSE_SUFFIX,
     TOKENIZER,
     is_model_file,
@@ -40,7 +41,7 @@ class IncompleteModelError(HubError):
 
 @dataclass(frozen=True, slots=True)
 class HubModel:
-    """Methods block, and raise DataError and OSError. Its list is that of `model.files = 2`."""
+    """Methods block, and raise DataError and OSError."""
 
     repository: HubRepository
 
@@ -63,7 +64,7 @@ class HubModel:
           sha256: the hash that the list must have. After a failure, the files must be discarded.
         """
         published = self._published()
-        small = [n for n in published if is_model_file(n, 2) and not is_weight_file(n)]
+        small = [n for n in published if is_model_file(n, 3) and not is_weight_file(n)]
         files = []
         for name in (*small, *published.keys() & PROCESSOR_CONFIGS):
             content = self._content(published[name], bytes_max)
@@ -72,6 +73,10 @@ class HubModel:
             if name in small:
                 files.append(_named(name, content))
         files += self._weights(folder, published, bytes_max)
+        version_2 = [file for file in files if file.name != PROCESSOR_TEMPLATE]
+        if sha256 == digest_of(version_2):
+            files = version_2
+            (folder / PROCESSOR_TEMPLATE).unlink(missing_ok=True)
         if sha256 not in ("", digest_of(files)):
             raise HubError(f"{self.repository.name} on the Hub is not the model of this run")
         _write(folder / PARTIAL_LIST, list_of(files))

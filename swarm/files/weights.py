@@ -99,7 +99,9 @@ def stage_tensors(names: Collection[str], cut: Cut, *, tied: bool) -> set[str]:
         if _FINAL_NORM.fullmatch(name):
             return cut.is_last
         if layer := _LAYER.match(name):
-            return int(layer[1]) in cut.layers
+            # The last stage keeps any prediction layers, as the first keeps the encoders.
+            index = int(layer[1])
+            return index in cut.layers or (cut.is_last and index >= cut.layers.stop)
         if _EMBEDDING.fullmatch(name):
             return cut.is_first or (cut.is_last and shares_embedding)
         return name not in _OUTPUTS or cut.is_last or (cut.is_first and shares_output)

@@ -46,7 +46,7 @@ def fetch_model(name: str, patterns: Sequence[str], client: HubClient) -> Path:
             client.request(name, lambda: snapshot_download(name, allow_patterns=list(patterns)))
         )
     repository = HubRepository("model", name, "", client=client).pinned()
-    for file in repository.files(recursive=False).values():
+    for file in repository.files(recursive=any("/" in each for each in patterns)).values():
         if any(fnmatchcase(file.name, pattern) for pattern in patterns):
             fetch_file(repository, file)
     branch = _repository_folder(repository) / "refs" / "main"

@@ -213,8 +213,9 @@ def save_adapters(
       hub_name: the base model's name, if `source` is not in the Hub cache.
       revision: the commit of `hub_name`.
     """
+    local = None if is_partial(source) else str(source.resolve())
     config = _config(lora).to_dict() | {
-        "base_model_name_or_path": hub_name or name_of(source) or str(source.resolve()),
+        "base_model_name_or_path": hub_name or name_of(source) or local,
         "revision": revision or None,
         "inference_mode": True,
         "target_modules": [name for name in lora.targets if name not in lora.expert_targets],
@@ -252,10 +253,16 @@ def load_adapters(folder: Path) -> tuple[Path, LoraSpec, dict[str, Tensor]]:
         )
     try:
         lora = decode(LoraSpec, {ours: config.get(theirs) for theirs, ours in _KEYS.items()})
-        named = str(config.get("base_model_name_or_path"))
+        named = str(config.get("base_model_name_or_path") or "")
         tensors = load_file(folder / ADAPTER_WEIGHTS)
     except (SchemaError, SafetensorError, OSError) as error:
         raise DataError(f"the adapters in {folder} cannot be read: {error}") from error
+    if not named:
+        raise DataError(
+            f"the adapters in {folder} name no base model: set base_model_name_or_path in"
+            f" {ADAPTER_CONFIG} to a complete copy. While a pipeline's nodes are running, `murmura"
+            " chat`, `murmura eval` and `murmura export PATH --merged` work without that"
+        )
     base: Path | None = Path(named)
     if is_hub_name(named):
         base = _pinned_base(folder, named, revision) if revision else find_fetched(named)

@@ -32,7 +32,7 @@ _CONTEXT: Final = 256
 
 
 def describe(
-    folder: Path, *, tied: bool | None = None, rank: int = 0, files: Literal[1, 2] = 1
+    folder: Path, *, tied: bool | None = None, rank: int = 0, files: Literal[1, 2, 3] = 1
 ) -> tuple[HuggingFaceSpec, bool]:
     """Return the spec of a model directory, and whether it has weights. Raises DataError.
 

@@ -23,6 +23,29 @@ class Tensors(Protocol):
     def __getitem__(self, name: str) -> Tensor: ...
 
 
+class Naming:
+    """The rules by which `transformers` assigns stored tensors to a whole network."""
+
+    def __init__(self, network: Any) -> None:
+        from transformers.conversion_mapping import get_model_conversion_mapping
+        from transformers.core_model_loading import WeightConverter, WeightRenaming
+
+        rules = get_model_conversion_mapping(network)
+        self.converters = [rule for rule in rules if isinstance(rule, WeightConverter)]
+        self.state = network.state_dict(keep_vars=True)
+        self._renamings = [rule for rule in rules if isinstance(rule, WeightRenaming)]
+        self._prefix = network.base_model_prefix
+
+    def target_of(self, key: str) -> tuple[str, str | None]:
+        """Return a key's name in the network, or else the key, and the pattern of its converter."""
+        from transformers.core_model_loading import rename_source_key
+
+        name, pattern = rename_source_key(
+            key, self._renamings, self.converters, self._prefix, self.state
+        )
+        return (name, pattern) if name in self.state else (key, None)
+
+
 class Weights:
     """An index of safetensors files. All methods raise DataError.
 
@@ -33,26 +56,18 @@ class Weights:
     """
 
     def __init__(self, files: Sequence[Path], network: Any, *, tied: bool) -> None:
-        from transformers import core_model_loading as loading
-        from transformers.conversion_mapping import get_model_conversion_mapping
+        from transformers.core_model_loading import dot_natural_key
 
         self._network = network
         self._folder = files[0].parent
         self._stored = StoredTensors(files)
-        rules = get_model_conversion_mapping(network)
-        renamings = [rule for rule in rules if isinstance(rule, loading.WeightRenaming)]
-        converters = [rule for rule in rules if isinstance(rule, loading.WeightConverter)]
-        self._converters = {p: rule for rule in converters for p in rule.source_patterns}
+        naming = Naming(network)
+        self._converters = {p: rule for rule in naming.converters for p in rule.source_patterns}
         self._sources: dict[str, list[tuple[str, str | None]]] = {}
         """By name in the network: the keys in the files, each with the pattern of its converter."""
-        state = network.state_dict(keep_vars=True)
-        prefix = network.base_model_prefix
-        self._shapes = {name: tensor.shape for name, tensor in state.items()}
-        for key in sorted(self._stored.entries, key=loading.dot_natural_key):
-            name, pattern = loading.rename_source_key(key, renamings, converters, prefix, state)
-            if name not in state:
-                name = key
-                pattern = None
+        self._shapes = {name: tensor.shape for name, tensor in naming.state.items()}
+        for key in sorted(self._stored.entries, key=dot_natural_key):
+            name, pattern = naming.target_of(key)
             self._sources.setdefault(name, []).append((key, pattern))
         ends = [f"{name}.weight" for name, m in network.named_modules() if m in _ends(network)]
         self._stored_ends = [name for name in ends if name in self._sources]

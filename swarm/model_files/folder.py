@@ -11,7 +11,7 @@ import json
 import re
 from collections.abc import Collection, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from murmura.protocols.errors import DataError, RemoteProtocolError
 from murmura.protocols.run.files import NamedFile, digest_of, list_untrusted
@@ -23,6 +23,10 @@ CONFIG: Final = "config.json"
 GENERATION_CONFIG: Final = "generation_config.json"
 TOKENIZER: Final = "tokenizer.json"
 TEMPLATE: Final = "chat_template.jinja"
+PROCESSOR_TEMPLATE: Final = "chat_template.json"
+"""Where some models with an image encoder have their template. Hashed from version 3 of the list."""
+NAMED_TEMPLATES: Final = "additional_chat_templates/*.jinja"
+"""Only copied to exports, like `PROCESSOR_CONFIGS`."""
 INDEX: Final = "model.safetensors.index.json"
 GGUF_SUFFIX: Final = ".gguf"
 PARTIAL_LIST: Final = "partial.files"
@@ -60,7 +64,13 @@ PROCESSOR_CONFIGS: Final = (
     "video_preprocessor_config.json",
 )
 """Copied to exports for the image encoder. They are never parsed, hashed or received from peers."""
-SMALL_FILES: Final = (*_SMALL, *TOKENIZER_EXTRAS, *PROCESSOR_CONFIGS, INDEX)
+_HASHED: Final = {
+    1: _SMALL,
+    2: (*_SMALL, *TOKENIZER_EXTRAS, INDEX),
+    3: (*_SMALL, *TOKENIZER_EXTRAS, INDEX, PROCESSOR_TEMPLATE),
+}
+"""What each version of a run's list has besides weights."""
+SMALL_FILES: Final = (*_HASHED[3], *PROCESSOR_CONFIGS, NAMED_TEMPLATES)
 """Patterns of all that a run or its export takes from a model directory, except for weights."""
 _SINGLE: Final = "model.safetensors"
 _SHARD: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,100}\.safetensors")
@@ -88,6 +98,11 @@ def folder_of(place: Path) -> Path:
     return place.with_suffix("") if place.suffix == GGUF_SUFFIX else place
 
 
+def list_version(folder: Path) -> Literal[2, 3]:
+    """Return `model.files` for a new run: the oldest that covers the model, which most nodes know."""
+    return 3 if (folder / PROCESSOR_TEMPLATE).is_file() else 2
+
+
 def files_in(folder: Path, version: int = 1) -> tuple[NamedFile, ...]:
     """Hash the run's files in a model directory, at about 1 s per GB. Raises DataError.
 
@@ -102,8 +117,7 @@ def files_in(folder: Path, version: int = 1) -> tuple[NamedFile, ...]:
         return _partial_files(folder)
     try:
         weights = [path.name for path in weight_files(folder, version)]
-        small = _SMALL if version == 1 else (*_SMALL, *TOKENIZER_EXTRAS, INDEX)
-        names = [*weights, *(name for name in small if (folder / name).is_file())]
+        names = [*weights, *(name for name in _HASHED[version] if (folder / name).is_file())]
         if lacking := [name for name in (CONFIG, TOKENIZER) if name not in names]:
             raise DataError(f"{folder} has no {lacking[0]}: save model and tokenizer there first")
         if not weights and any(any(folder.glob(kind)) for kind in _CODE):
@@ -181,6 +195,21 @@ def has_weights(folder: Path, version: int = 2) -> bool:
 
 def has_template(folder: Path) -> bool:
     """Return whether a model directory has a chat template."""
+    return has_tokenizer_template(folder) or bool(processor_template(folder))
+
+
+def processor_template(folder: Path) -> str:
+    """Return the template in `PROCESSOR_TEMPLATE`, if the tokenizer has none. Raises DataError."""
+    file = folder / PROCESSOR_TEMPLATE
+    if not file.is_file() or has_tokenizer_template(folder):
+        return ""
+    template = read_json(file).get("chat_template")
+    # JSON can hold lone surrogates, which no file can.
+    return template.encode(errors="replace").decode() if isinstance(template, str) else ""
+
+
+def has_tokenizer_template(folder: Path) -> bool:
+    """Return whether `AutoTokenizer` finds a chat template."""
     settings = folder / "tokenizer_config.json"
     return (folder / TEMPLATE).exists() or (
         settings.exists() and bool(read_json(settings).get("chat_template"))
@@ -189,9 +218,7 @@ def has_template(folder: Path) -> bool:
 
 def is_model_file(name: str, version: int) -> bool:
     """Tell whether a run's list of model files may contain this name."""
-    if version == 1:
-        return name in _SMALL or bool(_WEIGHTS.fullmatch(name))
-    return name in (*_SMALL, *TOKENIZER_EXTRAS, INDEX) or bool(_SHARD.fullmatch(name))
+    return name in _HASHED[version] or bool((_WEIGHTS if version == 1 else _SHARD).fullmatch(name))
 
 
 def small_files_among(names: Sequence[str]) -> list[str]:

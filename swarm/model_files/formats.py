@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
@@ -106,3 +106,11 @@ def is_supported(key: str, entry: Entry) -> bool:
     is_integer = entry.dtype in ("BOOL", "U8", "I8", "I16", "I32", "I64")
     is_weight = key.endswith(("weight", "weight_packed", "_proj", "_blocks"))
     return entry.dtype in (*FLOATS, "F64") or (is_integer and not is_weight)
+
+
+def widened_keys(keys: Set[str]) -> set[str]:
+    """Predict the keys of `Format.widened` from an index, which has no types or shapes."""
+    packed = {key.removesuffix("_blocks") for key in keys if key.endswith("_blocks")}
+    parts = {name + suffix for name in packed for suffix in ("_blocks", "_scales")}
+    scales = ("_scale_inv", *_ACTIVATION_SCALES)
+    return packed | {key for key in keys - parts if not key.endswith(scales)}

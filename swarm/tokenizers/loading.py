@@ -15,7 +15,14 @@ from murmura.protocols.errors import DataError
 from murmura.swarm.model_files.allowlist import allowed_tokenizer_config
 from murmura.swarm.model_files.config import read_config
 from murmura.swarm.model_files.extra import needs_extra, quietly
-from murmura.swarm.model_files.folder import CONFIG, TEMPLATE, TOKENIZER, has_template, read_json
+from murmura.swarm.model_files.folder import (
+    CONFIG,
+    TEMPLATE,
+    TOKENIZER,
+    has_template,
+    processor_template,
+    read_json,
+)
 from murmura.swarm.model_files.offline import offline
 from murmura.swarm.tokenizers.limits import check_tokenizer
 
@@ -44,9 +51,11 @@ def load_tokenizer(folder: Path, adapters: Path | None = None) -> Any:
     from transformers import AutoTokenizer
 
     files = _files_in(folder)
+    template = processor_template(folder)
     if adapters is not None:
         if has_template(adapters):  # the base model's file would override one in the settings
             files.pop(TEMPLATE, None)
+            template = processor_template(adapters)
         files |= _files_in(adapters)
     check_tokenizer(files.get(TOKENIZER, folder / TOKENIZER))
     with tempfile.TemporaryDirectory(prefix="murmura-tokenizer-") as filtered, quietly():
@@ -59,6 +68,8 @@ def load_tokenizer(folder: Path, adapters: Path | None = None) -> Any:
             tokenizer.backend_tokenizer.no_padding()
         except Exception as error:  # the tokenizers library raises nothing narrower
             raise DataError(f"cannot load the tokenizer in {folder}: {str(error)[:200]}") from error
+    if template:
+        tokenizer.chat_template = template
     return tokenizer
 
 

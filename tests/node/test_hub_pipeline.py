@@ -21,15 +21,17 @@ from testkit.node.collective_runs import play, train, until
 from testkit.node.hub_models import cache, write_sharded
 from testkit.node.nodes import invite_of
 from testkit.swarm.data.corpus.runs import faq, write_rows
+from testkit.swarm.huggingface.published import update_json
+from testkit.swarm.huggingface.quantized import make_fp8, make_mxfp4, read_tensors, write_shards
 from tests.swarm.data.shards.conftest import serve as serve
 
 pytestmark = pytest.mark.slow
 
 
-def new_run(folder, model=MODEL, *, audits=True):
+def new_run(folder, model=MODEL, *, audits=True, rank=4):
     write_rows(folder / "faq.jsonl", faq(20))
     said = []
-    choices = Choices(model=model, stages=2, rank=4, passes=2, lr=0.01)
+    choices = Choices(model=model, stages=2, rank=rank, passes=2, lr=0.01)
     text = create_run_file(str(folder / "faq.jsonl"), choices, said.append)
     if not audits:
         text = text.replace("audits = true", "audits = false")
@@ -104,6 +106,38 @@ def test_auditors_fetch_the_other_stage_from_the_hub(tmp_path, serve):
         assert audited == [run.training.steps - 1] * 2
 
     play(tmp_path, script)
+
+
+@pytest.mark.parametrize(
+    ("make", "rank", "on_hub"), [(make_mxfp4, 4, True), (make_fp8, 0, True), (make_fp8, 4, False)]
+)
+def test_a_member_exports_all_that_a_quantized_source_has(tmp_path, serve, make, rank, on_hub):
+    source = make(tmp_path / "model")
+    extra = {"model.layers.3.eh_proj.weight": torch.randn(32, 64).bfloat16()}
+    write_shards(source, read_tensors(source) | extra, lambda name: name[:14].strip("."))
+    template = "{% for m in messages %}{{ m.role[0] }}:{{ m.content }}</s>{% endfor %}"
+    template += "{% if add_generation_prompt %}a:{% endif %}"
+    update_json(source / "chat_template.json", {"chat_template": template})
+    serve(source, kind="model")
+    run, _ = new_run(tmp_path, MODEL if on_hub else str(source), rank=rank)
+
+    async def script(world):
+        first = await world.node(run=str(tmp_path / "run.toml"), threads=1, nice=0, private=True)
+        second = await world.node(join=invite_of(first), threads=1, nice=0)
+        await second.joining.run_known.wait()
+        services = [await train(world, node) for node in (first, second)]
+        status = await until(services[1], lambda status: status["finished"])
+        if rank:
+            audited = [stage["audited_step"] for stage in status["audits"]["stages"]]
+            assert audited == [run.training.steps - 1] * 2
+            facts = await services[1].export(tmp_path / "adapters", {})
+            assert any("name no base" in line for line in facts["warnings"]) != on_hub
+        await services[1].export(tmp_path / "tuned", {"merged": bool(rank)})
+
+    play(tmp_path, script)
+    exported = read_tensors(tmp_path / "tuned")
+    torch.testing.assert_close({name: exported[name] for name in extra}, extra)
+    assert (tmp_path / "tuned/chat_template.jinja").read_text() == template
 
 
 def test_members_are_admitted_while_the_founder_waits_for_its_weights(tmp_path, serve):

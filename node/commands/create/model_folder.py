@@ -37,7 +37,7 @@ from murmura.swarm.huggingface.mixture import configured_balance, mixture_of
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.extra import needs_extra, quietly
-from murmura.swarm.model_files.folder import GGUF_SUFFIX, is_partial, weight_files
+from murmura.swarm.model_files.folder import GGUF_SUFFIX, is_partial, list_version, weight_files
 from murmura.swarm.models.cut import cut_for
 from murmura.swarm.planning.tables import Commented
 
@@ -63,7 +63,9 @@ class ModelFolder:
     def __init__(self, path: Path, choices: Choices, origin: HubRevision | None = None) -> None:
         self.origin = origin
         self.path = path
-        self._described = functools.cache(functools.partial(describe, path, files=2))
+        self._described = functools.cache(
+            functools.partial(describe, path, files=list_version(path))
+        )
         if origin is None and is_partial(path):
             raise DataError(f"{path} has only some stages' weights: name a complete model")
         with needs_extra(), quietly():  # the library would advise how to use an encoder

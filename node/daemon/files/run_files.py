@@ -34,15 +34,18 @@ from murmura.swarm.files.published_file import UNVERIFIED_SUFFIX
 from murmura.swarm.files.published_model import PublishedModel
 from murmura.swarm.files.sparse_model import SparseModel
 from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.model_files.folder import (
     PARTIAL_LIST,
     check_files,
+    is_gguf,
     is_model_file,
     is_weight_file,
 )
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.state.chunks import FetchError
 from murmura.swarm.state.files import replacing, write_all
+from murmura.swarm.state.start import PARAMETERS_SUFFIX
 
 log = logging.getLogger(__name__)
 
@@ -212,8 +215,22 @@ class RunFiles:
             return True
         return await sparse.is_served(cut, await self._transfers.shuffled_peers())
 
+    async def fetch_for_export(self, path: Path, *, merged: bool) -> list[str]:
+        """Complete the base model if an export reads it, and return warnings. Raises DataError, OSError."""
+        if not self.is_partial or path.suffix == PARAMETERS_SUFFIX:
+            return []
+        if self.run.model.lora:
+            if merged or is_gguf(path):
+                await self.fetch_all_weights()
+        elif await trio.to_thread.run_sync(model_kind(self.run.model).has_untrained_tensors):
+            try:
+                await self.fetch_all_weights()
+            except DataError as error:  # the export itself fails if the model needs them
+                return [f"the export may omit the base model's unused tensors: {error}"]
+        return []
+
     async def fetch_all_weights(self) -> None:
-        """Complete a pipeline's base model, to merge adapters into it. Raises DataError, OSError."""
+        """Complete a pipeline's base model. Raises DataError, OSError."""
         if self._sparse is not None:
             try:
                 donors = await self._transfers.shuffled_peers()

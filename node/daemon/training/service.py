@@ -431,18 +431,10 @@ class TrainingService:
         if best and not (checkpoints.enabled and checkpoints.best.history.best):
             raise no_best_model()
         progress = self.progress()
-        warnings = []
         run = self._files.run
-        lacks_base = self._files.is_partial and run.model.lora
         try:
             await self.check_format(path)  # refuse before minutes of downloading
-            if lacks_base and (options.get("merged") or is_gguf(path)):
-                await self._files.fetch_all_weights()
-            elif lacks_base and not run.model.published:
-                warnings.append(
-                    "this node has only its stage of the base model: load the adapters on a complete"
-                    " copy, or use `murmura export --merged`"
-                )
+            warnings = await self._files.fetch_for_export(path, merged=bool(options.get("merged")))
             facts = await self._ending.export(path, options, force=force, needs_final=needs_final)
             if not run.traits.has(Feature.SHARED_MODEL):
                 return facts  # this node's progress and score describe only its own work

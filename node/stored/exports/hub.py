@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,10 +12,10 @@ from typing import Final
 
 from murmura.node.errors import ConfigError, NodeError
 from murmura.swarm.hub.errors import explained
-from murmura.swarm.model_files.folder import ABOUT, read_json
+from murmura.swarm.model_files.folder import ABOUT, EXPERTS_INDEX, SMALL_FILES, read_json
 
-_STALE: Final = ["model*.safetensors", "model.safetensors.index.json", "adapter_*"]
-"""Weights of an earlier export, which `from_pretrained` could load in place of the new ones."""
+_EXPORTED: Final = (*SMALL_FILES, ABOUT, "model*.safetensors", "adapter_*")
+"""Patterns of what an export may write, and `from_pretrained` could load in place of newer files."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +47,7 @@ class Repository:
                 repo_id=url.repo_id,
                 folder_path=folder,
                 commit_message=message,
-                delete_patterns=_STALE if folder.joinpath(ABOUT).exists() else None,
+                delete_patterns=_stale(folder, api.list_repo_files(url.repo_id)),
             )
             return str(url)
 
@@ -76,6 +77,18 @@ class Repository:
                 f"cannot push to {self.name}: {explained(error)}",
                 "it takes a name such as USER/MODEL, and a write token: `hf auth login` or HF_TOKEN",
             ) from error
+
+
+def _stale(folder: Path, present: list[str]) -> list[str]:
+    """Return patterns of a repository's earlier model. The upload keeps the files that it replaces."""
+    patterns = ["model.safetensors.contributions.json"]
+    if (folder / ABOUT).exists() or ABOUT in present:
+        patterns += _EXPORTED
+    if EXPERTS_INDEX in present:
+        experts = [name.removesuffix(ABOUT) for name in present if name.endswith(f"/{ABOUT}")]
+        names = (*_EXPORTED, "README.md")
+        patterns += [EXPERTS_INDEX, *(glob.escape(e) + name for e in experts for name in names)]
+    return patterns
 
 
 def _forget_local_paths(folder: Path) -> None:

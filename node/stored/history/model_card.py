@@ -55,7 +55,13 @@ def write_credits(
 
 
 def _adapter_warnings(facts: Mapping[str, Any]) -> Iterator[str]:
-    if facts.get("base_name") == "":
+    if facts.get("base_is_missing"):
+        yield (
+            "these adapters name no base model, because this node has only its stage: set"
+            f" base_model_name_or_path in {_ADAPTER_CONFIG} to a complete copy, or use `murmura"
+            " export PATH --merged` while the nodes are running"
+        )
+    elif facts.get("base_name") == "":
         yield _BASE_FROM_PEERS
     if facts.get("base_is_unconfirmed"):
         yield (

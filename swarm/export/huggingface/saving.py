@@ -22,6 +22,7 @@ from murmura.swarm.data.chat.plain import plain_template_for
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.huggingface.composite import as_published
 from murmura.swarm.export.huggingface.config import export_config
+from murmura.swarm.export.huggingface.extras import ExtraTensors
 from murmura.swarm.export.huggingface.precision import check_dtype, converted, stored_dtype
 from murmura.swarm.export.huggingface.shards import STAGING, write_shards
 from murmura.swarm.export.huggingface.trained import TrainedModel
@@ -40,12 +41,18 @@ from murmura.swarm.model_files.folder import (
     ABOUT,
     CONFIG,
     GENERATION_CONFIG,
+    INDEX,
+    NAMED_TEMPLATES,
     PROCESSOR_CONFIGS,
+    PROCESSOR_TEMPLATE,
+    SMALL_FILES,
     TEMPLATE,
+    TOKENIZER,
     TOKENIZER_EXTRAS,
     end_tokens,
-    has_template,
+    has_tokenizer_template,
     is_partial,
+    processor_template,
     read_json,
     small_files_among,
     weight_files,
@@ -122,9 +129,13 @@ def save_folder(
         hub_name = model.hub or base_name_of(model)
         save_adapters(path, source, model.lora, named, hub_name=hub_name, revision=model.revision)
     else:
-        write_shards(path, trained, dtype)
+        extras = ExtraTensors(model, dtype)
+        write_shards(path, trained, dtype, extras)
         _write_json(path / ABOUT, told)
-        _write_json(path / CONFIG, export_config(source, trained.network, dtype) | stops)
+        config = extras.matching(export_config(source, trained.network, dtype))
+        _write_json(path / CONFIG, config | stops)
+    _remove_small_files(path)
+    if trained is not None:
         _write_json(path / GENERATION_CONFIG, trained.network.generation_config.to_diff_dict())
     _copy_small_files(source, path)
     if stops:
@@ -132,8 +143,7 @@ def save_folder(
         settings = read_json(file) if file.exists() else {}
         settings.pop("_from_model_config", None)
         _write_json(file, settings | stops)
-    if template:
-        (path / TEMPLATE).write_text(template, "utf-8")
+    _write_templates(source, path, template)
     return sum(file.stat().st_size for file in path.iterdir() if file.is_file())
 
 
@@ -149,7 +159,7 @@ def trained_format(
 ) -> tuple[dict[str, Any], str]:
     """Return the stop token setting and the chat template, each empty if the source's still holds."""
     template = ""
-    if isinstance(chat, TurnsSpec) and not has_template(source):
+    if isinstance(chat, TurnsSpec) and not has_tokenizer_template(source):
         template = template_of(chat)
     if chat is None and (data is None or data.is_legacy):
         return {}, template
@@ -177,10 +187,15 @@ def _check_export(path: Path, source: Path, *, adapts: bool) -> None:
         )
 
 
+def _remove_small_files(path: Path) -> None:
+    """Remove the optional files of an earlier export."""
+    for pattern in set(SMALL_FILES) - {CONFIG, INDEX, TOKENIZER}:
+        for file in list(path.glob(pattern)):
+            file.unlink()
+
+
 def _copy_small_files(source: Path, path: Path) -> None:
     """Copy the tokenizer and the generation settings, keeping only allowed keys."""
-    for name in (*TOKENIZER_EXTRAS, *PROCESSOR_CONFIGS, TEMPLATE):
-        (path / name).unlink(missing_ok=True)  # of an earlier export
     for name in (*TOKENIZER_EXTRAS, *PROCESSOR_CONFIGS):
         if (source / name).is_file():
             shutil.copyfile(source / name, path / name)
@@ -192,6 +207,17 @@ def _copy_small_files(source: Path, path: Path) -> None:
                 log.warning("%s is not copied to the export: %s", name, error)
         elif name != CONFIG:
             shutil.copyfile(source / name, path / name)
+
+
+def _write_templates(source: Path, path: Path, trained: str) -> None:
+    """Copy the source's further templates, unless the run has `trained` with one of its own."""
+    if template := trained or processor_template(source):
+        (path / TEMPLATE).write_text(template, "utf-8")
+    for pattern in () if trained else (PROCESSOR_TEMPLATE, NAMED_TEMPLATES):
+        for file in source.glob(pattern):
+            target = path / file.relative_to(source)
+            target.parent.mkdir(exist_ok=True)
+            shutil.copyfile(file, target)
 
 
 def _write_json(path: Path, data: Mapping[str, Any]) -> None:

@@ -13,9 +13,10 @@ import torch
 from torch import Tensor
 
 from murmura.swarm.export.huggingface.composite import WithEncoders
+from murmura.swarm.export.huggingface.extras import ExtraTensors
 from murmura.swarm.export.huggingface.precision import converted
 from murmura.swarm.export.huggingface.trained import TrainedModel
-from murmura.swarm.model_files.folder import weights_among
+from murmura.swarm.model_files.folder import INDEX, weights_among
 from murmura.swarm.state.files import replacing
 from murmura.swarm.state.tensor_file import write_safetensors
 from murmura.swarm.tensors.wire import spec_of
@@ -23,18 +24,19 @@ from murmura.swarm.tensors.wire import spec_of
 STAGING: Final = ".murmura-export"
 """Holds the new shards until all are written, so a failed export keeps the previous one."""
 _SHARD_BYTES: Final = 5 * 10**9
-_INDEX: Final = "model.safetensors.index.json"
 
 
-def write_shards(path: Path, model: TrainedModel | WithEncoders, dtype: str) -> None:
+def write_shards(
+    path: Path, model: TrainedModel | WithEncoders, dtype: str, extras: ExtraTensors | None = None
+) -> None:
     """Replace the weights in a directory. Raises DataError, OSError."""
     staging = path / STAGING
     existed = path.exists()
     shutil.rmtree(staging, ignore_errors=True)
     staging.mkdir(parents=True)
     try:
-        _write(staging, model, dtype)
-        for name in (_INDEX, *weights_among([file.name for file in path.iterdir()])):
+        _write(staging, model, dtype, extras)
+        for name in (INDEX, *weights_among([file.name for file in path.iterdir()])):
             (path / name).unlink(missing_ok=True)
         for file in list(staging.iterdir()):
             file.replace(path / file.name)
@@ -44,7 +46,9 @@ def write_shards(path: Path, model: TrainedModel | WithEncoders, dtype: str) -> 
             path.rmdir()
 
 
-def _write(path: Path, model: TrainedModel | WithEncoders, dtype: str) -> None:
+def _write(
+    path: Path, model: TrainedModel | WithEncoders, dtype: str, extras: ExtraTensors | None
+) -> None:
     from huggingface_hub import split_state_dict_into_shards_factory
 
     def form(name: str) -> Tensor:
@@ -56,6 +60,11 @@ def _write(path: Path, model: TrainedModel | WithEncoders, dtype: str) -> None:
         return converted(model[name], dtype) if like.is_meta else model[name].to(like.dtype)
 
     specs = {name: spec_of(tensor) for name, tensor in _published(model, form)}
+    values: Iterator[Tensor] = (tensor for _, tensor in _published(model, value))
+    if extras is not None:
+        others = {key: spec_of(like) for key, like in extras.forms.items() if key not in specs}
+        specs |= others
+        values = itertools.chain(values, (extras[key] for key in others))
     shards = split_state_dict_into_shards_factory(
         specs,
         # The library would move a tensor that exceeds a shard out of order.
@@ -63,14 +72,13 @@ def _write(path: Path, model: TrainedModel | WithEncoders, dtype: str) -> None:
         filename_pattern="model{suffix}.safetensors",
         max_shard_size=_SHARD_BYTES,
     )
-    values = (tensor for _, tensor in _published(model, value))
     for file_name, names in shards.filename_to_tensors.items():
         with replacing(path / file_name) as file:
             write_safetensors(file, {n: specs[n] for n in names}, values, {"format": "pt"})
     if shards.is_sharded:
         size = sum(spec.byte_count for spec in specs.values())
         index = {"metadata": {"total_size": size}, "weight_map": shards.tensor_to_filename}
-        (path / _INDEX).write_text(json.dumps(index, indent=2) + "\n", "utf-8")
+        (path / INDEX).write_text(json.dumps(index, indent=2) + "\n", "utf-8")
 
 
 def _published(

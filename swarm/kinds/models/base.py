@@ -95,6 +95,10 @@ class ModelKind(Generic[SpecT]):
         """Return a lower bound on a step's memory, for a model that has no forecast."""
         return 0
 
+    def has_untrained_tensors(self) -> bool:
+        """Tell whether even a fully trained model is exported with tensors from its source."""
+        return False
+
     def provenance(self) -> dict[str, Any]:
         """Return what a model card says about the initial weights."""
         return {}

@@ -14,7 +14,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.hub import base_name_of, is_confirmed
 from murmura.swarm.kinds.models.base import Cache, Chat, ModelKind, Writer
 from murmura.swarm.model_files.config import open_config
-from murmura.swarm.model_files.folder import has_weights, weight_files
+from murmura.swarm.model_files.folder import has_weights, is_partial, weight_files
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.tokenizers.loading import Vocabulary
 
@@ -66,6 +66,11 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
                     return replace(spec, base_bits=16)
         return spec
 
+    def has_untrained_tensors(self) -> bool:
+        from murmura.swarm.huggingface.untrained import has_untrained_tensors
+
+        return has_untrained_tensors(self.spec)
+
     def provenance(self) -> dict[str, Any]:
         """A run identifies its base model by hash, so a copy from peers may have no name."""
         spec = self.spec
@@ -76,6 +81,7 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
         return {
             "base_hub_name": hub_name,
             "base_name": hub_name or ("" if folder.stem == spec.sha256 else folder.name),
+            "base_is_missing": not hub_name and is_partial(folder),
             "base_revision": spec.revision,
             "base_is_unconfirmed": bool(spec.hub) and not is_confirmed(spec),
             "base_sha256": spec.sha256,

@@ -47,3 +47,19 @@ def test_a_wrong_name_or_token_is_found_first(hub, monkeypatch, name, token):
     with pytest.raises(NodeError, match="cannot push") as caught:
         Repository(name, public=False).check()
     assert token not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    "earlier",
+    [
+        "chat_template.jinja chat_template.json additional_chat_templates/rag.jinja",
+        "config.json generation_config.json special_tokens_map.json merges.txt",
+        "experts.json ann/murmura.json ann/adapter_config.json ann/README.md",
+        "model.safetensors.contributions.json",
+    ],
+)
+def test_a_push_leaves_nothing_of_an_earlier_export(hub, tmp_path, earlier):
+    own = {"onnx/config.json", "ann/notes.txt"}
+    hub.files = dict.fromkeys([*earlier.split(), *own], b"old")
+    Repository(REPO, public=False).push(tmp_path, "message")
+    assert hub.files.keys() == {"murmura.json", "model.safetensors", *own}

@@ -4,6 +4,8 @@ import pytest
 
 from murmura.node.commands.create.hub import model_on_disk
 from murmura.node.errors import ConfigError
+from murmura.protocols.run.files import digest_of
+from murmura.swarm.files.hub_model import HubModel
 from murmura.swarm.files.weights import header_span
 from murmura.swarm.huggingface.hub import find_revision
 from murmura.swarm.model_files.folder import files_in
@@ -52,3 +54,17 @@ def test_a_refusal_costs_only_headers(tmp_path, serve, change, says):
         fetch()
     sent = sum(each.byte_count for each in hub.downloads if each.name == "codes.safetensors")
     assert sent <= header_span(source / "codes.safetensors").stop
+
+
+@pytest.mark.parametrize("version", [2, 3])
+def test_runs_from_before_the_processors_template_was_hashed_find_their_model(
+    tmp_path, serve, version
+):
+    source = make_fp8(tmp_path / "source")
+    before = files_in(source, 2)
+    update_json(source / "chat_template.json", {"chat_template": "x"})
+    files = files_in(source, version)
+    assert (files == before) == (version == 2)
+    serve(source, kind="model")
+    model = HubModel.at(MODEL, COMMIT, uses_token=False)
+    assert model.write_small_files(tmp_path, sha256=digest_of(files)) == files
