@@ -17,6 +17,7 @@ from murmura.node.stored.run.model_store import DOWNLOAD
 from murmura.node.stored.runs import read_stored
 from murmura.node.stored.summary import summarize
 from murmura.protocols.run import RunSpec
+from murmura.swarm.model_files.cache_folder import QUANTIZED
 from murmura.swarm.state.abandoned import ABANDONED
 from murmura.swarm.state.checkpoint import (
     FOLDER,
@@ -53,7 +54,10 @@ def surplus_of(paths: Paths, entry: Entry) -> list[Surplus]:
     def existing(*names: str) -> tuple[Path, ...]:
         return tuple(path for name in names if (path := entry.folder / name).exists())
 
-    found = [Surplus("cached shards and partial downloads", existing(*_DOWNLOADS))]
+    found = [
+        Surplus("cached shards and partial downloads", existing(*_DOWNLOADS)),
+        Surplus("cached quantized weights", existing(QUANTIZED)),
+    ]
     # Stages resume from a step that all hosts have, and a diverged run has to be rewound.
     needs_older = state == "diverged" or (state != "finished" and info_of(run.mode).stages(run))
     if not needs_older and (needed := _needed(stored, run)):

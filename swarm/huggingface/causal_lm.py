@@ -22,7 +22,15 @@ from murmura.swarm.huggingface.meta import meta_parameters
 from murmura.swarm.huggingface.mixture import Balance, with_loss
 from murmura.swarm.huggingface.recomputation import recomputing
 from murmura.swarm.huggingface.stored import StoredTensors
-from murmura.swarm.huggingface.weights import Place, Tensors, Weights, fill, refuse_lacking
+from murmura.swarm.huggingface.weight_cache import WeightCache
+from murmura.swarm.huggingface.weights import (
+    Place,
+    Tensors,
+    Weights,
+    checksum_of,
+    fill,
+    refuse_lacking,
+)
 from murmura.swarm.model_files.composite import TYPES, composite_name, text_name
 from murmura.swarm.model_files.config import config_error, open_composite, open_config
 from murmura.swarm.model_files.extra import quietly
@@ -168,7 +176,7 @@ def build_whole(
         redraw(module, CausalLm(bare(config, 1)), config, seed)
         return module.train()
     network = skeleton(config)
-    fill(network, open_weights(folder, files, network), frozen_bits, place)
+    fill(network, open_weights(folder, files, network), frozen_bits, place, WeightCache.of(folder))
     return CausalLm(network).train()
 
 
@@ -233,6 +241,9 @@ class _TextPart:
 
     def __getitem__(self, name: str) -> Tensor:
         return self.whole[composite_name(name)]
+
+    def checksum(self, name: str) -> int:
+        return checksum_of(self.whole, composite_name(name))
 
 
 def untie(network: Any) -> None:

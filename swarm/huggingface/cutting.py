@@ -27,6 +27,7 @@ from murmura.swarm.huggingface.causal_lm import (
 from murmura.swarm.huggingface.decoding import DecoderCache
 from murmura.swarm.huggingface.drawn import initialize, redraw
 from murmura.swarm.huggingface.tiny import TINY_VOCABULARY, tiny_config
+from murmura.swarm.huggingface.weight_cache import WeightCache
 from murmura.swarm.huggingface.weights import fill
 from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.folder import has_weights
@@ -108,7 +109,8 @@ def build_cut(
     config = open_config(folder, tied=False)
     stage = cut_network(skeleton(config), cut).train()
     if has_weights(folder, files):
-        fill(stage.network, open_weights(folder, files, stage.network, partial=True), frozen_bits)
+        weights = open_weights(folder, files, stage.network, partial=True)
+        fill(stage.network, weights, frozen_bits, cache=WeightCache.of(folder))
         return stage
     other = cut_network(skeleton(config), cut)
     if initialize(stage.network, 0) and initialize(other.network, 1):

@@ -1,7 +1,7 @@
 """Reads a checkpoint's tensors by their stored names, and widens quantized ones to bfloat16.
 
-The converters of `transformers` need several times their result's memory, so they receive one expert
-or one row of blocks at a time.
+The converters of `transformers` need several times their result's memory, so they receive a few rows
+at a time.
 """
 
 from __future__ import annotations
@@ -9,11 +9,12 @@ from __future__ import annotations
 import functools
 import itertools
 import math
+import zlib
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import torch
 from safetensors import SafetensorError
@@ -27,6 +28,9 @@ from murmura.swarm.model_files.folder import CONFIG, read_json
 from murmura.swarm.model_files.formats import ADVICE, FLOATS, Entry, Format, is_supported
 from murmura.swarm.model_files.offline import offline
 from murmura.swarm.state.tensor_file import TensorReader
+
+_MXFP4_ROWS: Final = 96
+"""Widened at once: few enough to stay in the CPU's cache."""
 
 
 class StoredTensors:
@@ -94,6 +98,17 @@ class StoredTensors:
         with reading(self._folder):
             return all(map(bytes.__eq__, *(self._files[key].chunks(key) for key in keys)))
 
+    def checksum(self, keys: Iterable[str]) -> int:
+        """Return a CRC of the stored bytes, which takes far less time than widening them."""
+        value = 0
+        for part in (part for key in keys for part in self.entries[key].parts or [key]):
+            with reading(self._folder):
+                for chunk in self._files[part].chunks(part):
+                    advance()
+                    value = zlib.crc32(chunk, value)
+            check_interrupt()
+        return value
+
     def _check(self, key: str) -> None:
         if not is_supported(key, entry := self.entries[key]):
             raise DataError(
@@ -112,9 +127,11 @@ def reading(folder: Path) -> Iterator[None]:
 
 
 def _widen_mxfp4(values: Tensor, *, codes: Tensor, scales: Tensor) -> None:
-    for expert in range(len(values)):
+    for expert, row in itertools.product(range(len(codes)), range(0, codes.size(1), _MXFP4_ROWS)):
         advance()
-        values[expert] = _mxfp4_converter()(codes[expert, None], scales[expert, None])[0]
+        rows = slice(row, row + _MXFP4_ROWS)
+        band = (expert, None, rows)
+        values[expert, :, rows] = _mxfp4_converter()(codes[band], scales[band])[0]  # transposes
 
 
 def _widen_fp8(values: Tensor, block: tuple[int, int], *, codes: Tensor, scales: Tensor) -> None:

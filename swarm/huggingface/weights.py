@@ -7,7 +7,7 @@ import functools
 import re
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias, runtime_checkable
 
 import torch
 from torch import Tensor, nn
@@ -15,12 +15,23 @@ from torch import Tensor, nn
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.frozen import freeze, widened
 from murmura.swarm.huggingface.stored import StoredTensors
+from murmura.swarm.huggingface.weight_cache import WeightCache, checksum
 
 Place: TypeAlias = Callable[[Tensor], Tensor]
 
 
 class Tensors(Protocol):
     def __getitem__(self, name: str) -> Tensor: ...
+
+
+@runtime_checkable
+class _InFiles(Protocol):
+    def checksum(self, name: str) -> int: ...
+
+
+def checksum_of(weights: Tensors, name: str) -> int:
+    """Identify a tensor, if possible without converting it."""
+    return weights.checksum(name) if isinstance(weights, _InFiles) else checksum(0, weights[name])
 
 
 class Naming:
@@ -106,6 +117,9 @@ class Weights:
         """Read one tensor in its stored type, or in bfloat16 if it is stored quantized."""
         return self._checked(name, self._converted(name, self._stored.read)[name]).contiguous()
 
+    def checksum(self, name: str) -> int:
+        return self._stored.checksum(key for key, _ in self._sources[name])
+
     def _checked(self, name: str, tensor: Tensor) -> Tensor:
         if tensor.shape != self._shapes[name]:
             raise self._misfit(f"{name} is {list(tensor.shape)}, not {list(self._shapes[name])}")
@@ -141,7 +155,11 @@ def refuse_lacking(folder: Path, names: Sequence[str]) -> None:
 
 @torch.no_grad()
 def fill(
-    network: Any, weights: Tensors, frozen_bits: int | None, place: Place | None = None
+    network: Any,
+    weights: Tensors,
+    frozen_bits: int | None,
+    place: Place | None = None,
+    cache: WeightCache | None = None,
 ) -> None:
     """Replace a network's parameters and buffers. Tied parameters stay tied. Raises DataError.
 
@@ -161,9 +179,15 @@ def fill(
         elif frozen_bits is None:
             loaded[id(old)] = nn.Parameter(weights[name].float())
         else:
-            frozen = freeze(weights[name], bits_of(network, name, frozen_bits))
+            frozen = _frozen(weights, name, bits_of(network, name, frozen_bits), cache)
             loaded[id(old)] = nn.Parameter(place(frozen) if place else frozen, requires_grad=False)
         setattr(owner, attribute, loaded[id(old)])
+
+
+def _frozen(weights: Tensors, name: str, bits: int, cache: WeightCache | None) -> Tensor:
+    if cache is None or bits >= 16:
+        return freeze(weights[name], bits)
+    return cache.freeze(name, lambda: weights[name], bits, original=checksum_of(weights, name))
 
 
 def bits_of(network: Any, name: str, frozen_bits: int) -> int:

@@ -62,6 +62,7 @@ from murmura.swarm.mode import (
     StoresResults,
 )
 from murmura.swarm.mode_info import merge_of
+from murmura.swarm.model_files.cache_folder import QUANTIZED, caching, clear_cache
 from murmura.swarm.model_files.folder import is_gguf
 from murmura.swarm.recutting import Recutter, Recutting
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
@@ -117,6 +118,7 @@ class TrainingService:
         self._endpoints = participation.phase_endpoints(mode.limits)
         self._running = trio.CancelScope()
         self._has_drained = False
+        self._weight_cache = participation.membership.folder / QUANTIZED
         self._discarded = ""
         self._ending = Ending(
             self._files.run,
@@ -129,7 +131,10 @@ class TrainingService:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         can_compute = self._gpu is None or await self._gpu.works()
         if can_compute and self._machine.lifecycle.takes_work:
-            with trio.CancelScope() as self._running:
+            with (
+                trio.CancelScope() as self._running,
+                caching(self._files.run.model.folder, self._weight_cache),
+            ):
                 await self._run_mode(task_status)
         await trio.sleep_forever()
 
@@ -222,7 +227,7 @@ class TrainingService:
                 self._endpoints.close()
 
     async def _monitor(self) -> None:
-        """Store divergence for later exports, and log the warnings when the run finishes."""
+        """Store divergence for later exports, and log warnings and clean up when the run finishes."""
         was_finished = False
         while True:
             await trio.sleep(_MONITOR_S)
@@ -232,6 +237,7 @@ class TrainingService:
             if progress.finished and not was_finished:
                 for warning in progress.warnings:
                     log.warning("%s", warning, extra=NO_DISPLAY)  # `terminal.end_lines` has it
+                await trio.to_thread.run_sync(clear_cache, self._weight_cache)
             was_finished = bool(progress.finished)
 
     def unstored(self) -> list[str]:
@@ -281,6 +287,8 @@ class TrainingService:
                 )
             if isinstance(self._mode, StoresResults):
                 self._participation.checkpoints.lost.update(self._mode.unsaved())
+        if self._weight_cache.exists() and self.progress().finished:  # a job may outrun `_monitor`
+            await trio.to_thread.run_sync(clear_cache, self._weight_cache)
 
     def progress(self) -> Progress:
         """Return the training progress in O(1)."""

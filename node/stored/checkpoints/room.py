@@ -1,4 +1,4 @@
-"""Makes room on a full disk by deleting cached shards, which can be fetched again."""
+"""Makes room on a full disk by deleting cached shards and quantized weights, which are replaceable."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 import trio
 
 from murmura.swarm.data.shards import cache
+from murmura.swarm.model_files.cache_folder import QUANTIZED, clear_cache
 from murmura.swarm.state.files import is_disk_full
 
 log = logging.getLogger(__name__)
@@ -72,7 +73,7 @@ class Room:
             self.problem = ""
 
     async def evict(self) -> bool:
-        """Delete the cached shards that are not in use, and return whether there were any."""
+        """Delete quantized weights and unused shards, and return whether there were any."""
         return await trio.to_thread.run_sync(self._delete, self.in_use())
 
     async def retry(self, attempt: Callable[[], Awaitable[bool]]) -> None:
@@ -97,8 +98,10 @@ class Room:
         others = self._runs.glob(f"*/{cache.FOLDER}") if self._runs else ()
         caches = {self._folder / cache.FOLDER, *others}
         freed = sum(cache.evict(folder, keep, beside=self._folder) for folder in caches)
+        weights = self._runs.glob(f"*/{QUANTIZED}") if self._runs else ()
+        freed += sum(map(clear_cache, {self._folder / QUANTIZED, *weights}))
         if freed:
-            log.warning("the disk is full, so cached shards were deleted: bytes=%d", freed)
+            log.warning("the disk is full, so cached files were deleted: bytes=%d", freed)
         return bool(freed)
 
     def _free_bytes(self) -> int:

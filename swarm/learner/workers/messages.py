@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import asdict, astuple, dataclass, replace
+from pathlib import Path
 from typing import Any, Self
 
 import msgpack
@@ -29,6 +30,7 @@ class Setup:
     """Host memory for one device's activations."""
     threads: int
     speedups: Speedups = NO_SPEEDUPS
+    weight_cache: Path | None = None
 
     def to_plain(self) -> dict[str, Any]:
         return {
@@ -39,6 +41,7 @@ class Setup:
             "spare_bytes": self.spare_bytes,
             "threads": self.threads,
             "speedups": asdict(self.speedups),
+            "weight_cache": self.weight_cache and str(self.weight_cache),
         }
 
     @classmethod
@@ -52,6 +55,7 @@ class Setup:
             spare_bytes=plain["spare_bytes"],
             threads=plain["threads"],
             speedups=Speedups(**plain["speedups"]),
+            weight_cache=plain["weight_cache"] and Path(plain["weight_cache"]),
         )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from pathlib import Path
 
 import torch
 
@@ -14,6 +15,7 @@ from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import Batches, Task
 from murmura.swarm.learner.workers.messages import Setup
 from murmura.swarm.learner.workers.pool import Workers
+from murmura.swarm.model_files.cache_folder import cache_of
 
 log = logging.getLogger(__name__)
 
@@ -46,6 +48,7 @@ def open_learner(
             sample_shape=task.sample_shape,
             spare_bytes=spare_bytes,
             threads=threads,
+            weight_cache=cache_of(Path(run.model.folder)),
             speedups=speedups,
         )
         workers = Workers(setup, further)

@@ -17,6 +17,7 @@ from murmura.swarm.learner.passes import NoOptimizer, Passes
 from murmura.swarm.learner.task import TextTask, classification_loss
 from murmura.swarm.learner.workers.group import Group
 from murmura.swarm.learner.workers.messages import Setup, batch_from_plain
+from murmura.swarm.model_files.cache_folder import caching
 
 
 class Worker:
@@ -27,7 +28,9 @@ class Worker:
     def __init__(self, channel: Channel, start: Message) -> None:
         self._channel = channel
         self._start = start
-        self._passes = _load(Setup.from_plain(start["setup"]), find_device(start["device"]))
+        setup = Setup.from_plain(start["setup"])
+        with caching(setup.run.model.folder, setup.weight_cache):
+            self._passes = _load(setup, find_device(start["device"]))
         torch.seed()  # for dropout masks of its own
         channel.send("ready")
 

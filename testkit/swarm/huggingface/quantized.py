@@ -6,6 +6,7 @@ import json
 import math
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import torch
 from safetensors.torch import load_file, save_file
@@ -14,8 +15,8 @@ from testkit.swarm.huggingface.folders import make_folder
 from testkit.swarm.huggingface.published import update_json
 
 
-def make_mxfp4(folder: Path) -> Path:
-    make_folder(folder, kind="gpt_oss", num_local_experts=3, num_experts_per_tok=2)
+def make_mxfp4(folder: Path, **sizes: Any) -> Path:
+    make_folder(folder, kind="gpt_oss", num_local_experts=3, num_experts_per_tok=2, **sizes)
     tensors = _narrow(folder)
     for name in [name for name, tensor in tensors.items() if tensor.dim() == 3]:
         experts, inputs, outputs = tensors.pop(name).shape
@@ -26,7 +27,11 @@ def make_mxfp4(folder: Path) -> Path:
 
 
 def make_fp8(folder: Path, block: tuple[int, int] = (8, 16)) -> Path:
-    sizes = {"num_experts": 3, "num_experts_per_tok": 2, "moe_intermediate_size": 16}
+    sizes: dict[str, Any] = {
+        "num_experts": 3,
+        "num_experts_per_tok": 2,
+        "moe_intermediate_size": 16,
+    }
     tensors = _narrow(make_folder(folder, kind="qwen3_moe", **sizes))
     for name in [name for name in tensors if name.endswith("_proj.weight")]:
         shape = tensors[name].shape

@@ -50,6 +50,7 @@ def test_a_whole_model_and_stages_with_only_their_tensors_match_the_library(tmp_
 
 @both_formats
 @pytest.mark.parametrize(("rank", "merge"), [(0, False), (2, False), (2, True)])
+@pytest.mark.slow
 def test_exports_load_without_murmura(tmp_path, make, rank, merge):
     from peft import PeftModel
 

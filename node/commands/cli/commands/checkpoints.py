@@ -33,6 +33,7 @@ from murmura.protocols.schema import encode
 from murmura.protocols.shown import duration, shown, size_text
 from murmura.protocols.validation import Validation
 from murmura.swarm.mode_info import EXPORT_DTYPES, ExportOptions
+from murmura.swarm.model_files.cache_folder import QUANTIZED, clear_cache
 from murmura.swarm.state.checkpoint import (
     FOLDER,
     WHOLE,
@@ -291,6 +292,7 @@ def delete_command(*, run: str, yes: bool, as_json: bool, node: ChosenNode) -> N
         for path in checkpoint_folders(chosen.folder):
             shutil.rmtree(path)
         model_store.release(chosen.folder)
+        clear_cache(chosen.folder / QUANTIZED)
     if as_json:
         print_json({"schema_version": 1, "run_id": str(chosen.run_id), "bytes": size})
     else:
