@@ -7,7 +7,7 @@ import functools
 import re
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, Protocol, TypeAlias, runtime_checkable
+from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 import torch
 from torch import Tensor, nn
@@ -18,6 +18,8 @@ from murmura.swarm.huggingface.stored import StoredTensors
 from murmura.swarm.huggingface.weight_cache import WeightCache, checksum
 
 Place: TypeAlias = Callable[[Tensor], Tensor]
+_MATRICES_MAX: Final = 8
+"""More than an expert has. It bounds the work for untrusted names."""
 
 
 class Tensors(Protocol):
@@ -139,10 +141,19 @@ class Weights:
                 n: found[n][0] if isinstance(found[n], list) else found[n] for n in (name, *found)
             }
         except (KeyError, RuntimeError, ValueError) as error:
+            refuse_lacking(self._folder, _gaps({key for key, _ in self._sources[name]}))
             raise self._misfit(f"{name}: {error}") from error
 
     def _misfit(self, reason: str) -> DataError:
         return DataError(f"the weights in {self._folder} do not fit their config: {reason[:200]}")
+
+
+def _gaps(keys: set[str]) -> list[str]:
+    """Return the matrices that some experts of a layer lack, although others have them."""
+    parts = [key.rsplit(".", 2) for key in keys if key.count(".") > 1]
+    experts = {expert for expert, _, _ in parts}
+    matrices = sorted({f"{matrix}.{kind}" for _, matrix, kind in parts})[:_MATRICES_MAX]
+    return list({f"{expert}.{matrix}" for expert in experts for matrix in matrices} - keys)
 
 
 def refuse_lacking(folder: Path, names: Sequence[str]) -> None:

@@ -17,6 +17,7 @@ from testkit.node.nodes import World, invite_of
 from testkit.node.pretrained_runs import STEPS, write_run
 from testkit.swarm.data.corpus.runs import faq, write_rows
 from testkit.swarm.huggingface.folders import make_folder, transformers
+from testkit.swarm.huggingface.published import update_json
 
 pytestmark = pytest.mark.trio
 
@@ -76,6 +77,8 @@ def test_a_pipeline_of_two_stages_trains_what_one_process_would(tmp_path: Path, 
     run = read_run_file(run_file)
     reference = train_reference(run, load_dataset(run))
     if rank:
+        base = {"base_model_name_or_path": str(tmp_path / "model")}  # as the export advises
+        update_json(tmp_path / "tuned/adapter_config.json", base)
         _, _, adapters = load_adapters(tmp_path / "tuned")
         found = {f"network.{name}": tensor for name, tensor in adapters.items()}
     else:
