@@ -20,13 +20,15 @@ PREFIX_BYTES: Final = 8
 _HEADER_BYTES_MAX: Final = 100_000_000
 _DECODER: Final = r"(?:\w+\.|model\.language_model\.|language_model\.model\.)?"
 _LAYER: Final = re.compile(_DECODER + r"(?:layers|h|blocks)\.([0-9]{1,4})\.")
-_EMBEDDING: Final = re.compile(_DECODER + r"(?:embed_tokens|wte|embed_in|word_embeddings)\.weight")
+_EMBEDDING: Final = re.compile(
+    _DECODER + r"(?:embed_tokens|wte|embed_in|word_embeddings|(?<=backbone\.)embeddings)\.weight"
+)
 _FINAL_NORM: Final = re.compile(
     _DECODER + r"(?:norm|norm_f|ln_f|final_layer_?norm)\.(?:weight|bias)"
 )
 _ENCODER: Final = re.compile(r"(?:model\.)?(?:vision_tower|visual|multi_modal_projector)\.")
 """No stage reads them. The first keeps them, so that the members together have the whole model."""
-_OUTPUTS: Final = frozenset({"lm_head.weight", "embed_out.weight"})
+_OUTPUTS: Final = frozenset({"lm_head.weight", "embed_out.weight", "language_model.lm_head.weight"})
 
 
 def weights_digest(folder: Path, version: int = 2) -> str:

@@ -29,7 +29,8 @@ def expert_weights(network: nn.Module) -> list[Tensor]:
 def mixture_of(network: Any) -> MixtureSpec | None:
     """Describe a whole model's experts, without a balance loss. None if it has none."""
     weights = expert_weights(network)
-    active = getattr(network.config, "num_experts_per_tok", None)
+    config = network.config
+    active = getattr(config, "num_experts_per_tok", getattr(config, "top_k_experts", None))
     if not weights or not isinstance(active, int) or not 0 < active <= len(weights[0]):
         return None
     parameters = sum(weight.numel() for weight in weights)

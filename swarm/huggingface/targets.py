@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from dataclasses import replace
 from pathlib import Path
 
@@ -51,7 +52,9 @@ def check_stage_targets(model: HuggingFaceSpec, stages: int, layers: tuple[int, 
 def add_stage_adapters(network: nn.Module, lora: LoraSpec, cut: Cut) -> None:
     """Add adapters to one stage of a pipeline. Raises DataError."""
     try:
-        add_adapters(network, lora)
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", "target_parameters=")  # a stage may have no experts
+            add_adapters(network, lora)
     except DataError as error:
         raise DataError(
             f"model.lora.targets: the pipeline stage with layers {cut.layers.start} to"

@@ -43,7 +43,7 @@ class Naming:
         from transformers.conversion_mapping import get_model_conversion_mapping
         from transformers.core_model_loading import WeightConverter, WeightRenaming
 
-        rules = get_model_conversion_mapping(network)
+        self.rules = rules = get_model_conversion_mapping(network)
         self.converters = [rule for rule in rules if isinstance(rule, WeightConverter)]
         self.state = network.state_dict(keep_vars=True)
         self._renamings = [rule for rule in rules if isinstance(rule, WeightRenaming)]

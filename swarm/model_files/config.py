@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import fields
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -73,8 +74,10 @@ def _whole_config(folder: Path, tied: bool | None) -> PreTrainedConfig:
 
     data = read_config(folder)
     config_class = CONFIG_MAPPING[data.pop("model_type")]
+    rates = (f for f in fields(config_class) if "drop" in f.name and isinstance(f.default, float))
+    defaults = {rate.name: rate.default for rate in rates}
     try:
-        config: PreTrainedConfig = config_class.from_dict(for_training(data))
+        config: PreTrainedConfig = config_class.from_dict(for_training(defaults | data))
     except Exception as error:  # each architecture raises its own exceptions
         raise config_error(error, data, folder) from error
     if tied and not config.tie_word_embeddings:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from pathlib import Path
+from typing import Any
 
 from torch import Tensor
 
@@ -10,9 +12,11 @@ from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.export.huggingface.trained import TrainedModel, forms_of
 from murmura.swarm.huggingface.causal_lm import open_weights, outline, skeleton
 from murmura.swarm.huggingface.hub import with_all_weights
+from murmura.swarm.huggingface.stored import StoredTensors
+from murmura.swarm.huggingface.weights import Naming
 from murmura.swarm.model_files.composite import text_name
 from murmura.swarm.model_files.config import open_composite
-from murmura.swarm.model_files.folder import has_weights
+from murmura.swarm.model_files.folder import has_weights, weight_files
 
 
 class WithEncoders:
@@ -27,6 +31,7 @@ class WithEncoders:
         self.network = skeleton(config)
         self.forms = forms_of(self.network)
         self._base = open_weights(folder, model.files, self.network)
+        _keep_layout(self.network, StoredTensors(weight_files(folder, model.files)).entries)
 
     def __getitem__(self, name: str) -> Tensor:
         own = text_name(name)
@@ -38,3 +43,16 @@ def as_published(text: TrainedModel, model: HuggingFaceSpec) -> TrainedModel | W
     folder = Path(model.folder)
     is_composite = open_composite(folder) is not None and has_weights(folder, model.files)
     return WithEncoders(text, model) if is_composite else text
+
+
+def _keep_layout(network: Any, keys: Iterable[str]) -> None:
+    """Make the library save a network under its source's keys, which other programs expect.
+
+    By default it would shorten the names in Gemma 3's encoder, and split Qwen 3.5's experts.
+    """
+    naming = Naming(network)
+    for key in keys:
+        naming.target_of(key)
+        if key == "language_model.model.embed_tokens.weight":  # a run may have untied the head
+            naming.target_of("language_model.lm_head.weight")
+    network._weight_conversions = [rule for rule in naming.rules if rule.was_used()]

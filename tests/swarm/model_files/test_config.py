@@ -96,3 +96,8 @@ def test_a_bad_value_is_reported(tmp_path: Path, change: dict[str, Any], message
 def test_a_default_without_an_annotation_can_be_set(tmp_path: Path) -> None:
     update_json(tmp_path / "config.json", {"model_type": "emu3", "text_config": {"mlp_bias": True}})
     assert open_config(tmp_path).text_config.mlp_bias
+
+
+def test_dropout_that_a_config_leaves_at_its_default_is_disabled(tmp_path: Path) -> None:
+    (tmp_path / "config.json").write_text('{"model_type": "gpt2"}')
+    assert open_config(tmp_path).resid_pdrop == 0
