@@ -4,6 +4,7 @@
     virtual      the peers of one mode, in virtual time
     processes    real daemons, with emulated links and routers
     fakes        stand-ins for the network, the DHT and the Hub
+    catalogue    published checkpoints, and stand-ins for their files
     ports        checks that the stand-ins and the real things both pass
 
 The other directories have small runs, models and data for the tests of the same name.

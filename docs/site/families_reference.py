@@ -1,9 +1,12 @@
-"""The table of supported architectures, from the matrix that tests them."""
+"""The tables of architectures and published models, from the data that tests them."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
+from testkit.catalogue.checkpoint import Checkpoint
+from testkit.catalogue.memory import CONTEXT, need_bytes, run_of, spec_of
+from testkit.catalogue.models import CATALOGUE
 from testkit.swarm.huggingface.matrix import CURRENT, ENCODERS, NO_PIPELINE
 
 
@@ -17,6 +20,46 @@ def page() -> Iterator[str]:
     )
     header = ["| `model_type` | Pipeline stages | Image encoder |", "|---|---|---|"]
     yield "\n".join([*header, *map(_row, CURRENT)])
+    yield "## Published models"
+    yield (
+        "`murmura new` is tested with the dimensions, tensors and files of each of these models,"
+        " whole and in stages, with empty weights and a substitute tokenizer. A shrunken copy is"
+        " trained, exported and compared with `transformers`. The last column says which have also"
+        " been trained with their real weights. [The catalogue](../../testkit/catalogue/models.py)"
+        " gives the source of each fact, and marks the unconfirmed ones."
+    )
+    yield (
+        "Sizes are in GB (2³⁰ bytes). Memory is the forecast minimum for one node on a CPU, with"
+        f" sequences of {CONTEXT} tokens. LoRA has rank 16 and 16-bit weights, and QLoRA has 4-bit"
+        " weights. `murmura new` [forecasts it](../memory.md) for your data and machines. For"
+        " QLoRA on Gemma 4 E2B, add 3 GB: the forecast overlooks that its per-layer embeddings"
+        " keep 16 bits."
+    )
+    header = [
+        "| Model | `model_type` | Parameters | Download | Full tuning | LoRA | QLoRA"
+        " | QLoRA, largest of 4 stages | Real weights |",
+        "|---|---|--:|--:|--:|--:|--:|--:|---|",
+    ]
+    yield "\n".join([*header, *map(_model_row, CATALOGUE.values())])
+
+
+def _model_row(model: Checkpoint) -> str:
+    stored = _size(sum(tensor.nbytes for tensor in model.tensors().values()))
+    cells = (
+        model.name,
+        model.config["model_type"],
+        f"{spec_of(model).parameters / 1e9:.1f}B",
+        f"{stored} ({model.quantization.upper()})" if model.quantization else stored,
+        *(_size(need_bytes(run_of(model, bits=bits))) for bits in (None, 16, 4)),
+        "Refused" if model.no_pipeline else _size(need_bytes(run_of(model, bits=4, stages=4))),
+        "Yes" if model.has_run else "No",
+    )
+    return f"| {' | '.join(cells)} |"
+
+
+def _size(count: int) -> str:
+    size = count / 2**30
+    return f"{size:.1f}" if size < 10 else f"{size:,.0f}"
 
 
 def _row(name: str) -> str:

@@ -62,7 +62,9 @@ def published_hashes(folder: Path) -> dict[str, str]:
 
 
 @contextmanager
-def serving(folder: Path, hashes: Mapping[str, str], kind: str = "dataset") -> Iterator[LocalHub]:
+def serving(
+    folder: Path, hashes: Mapping[str, str], kind: str = "dataset", port: int = 0
+) -> Iterator[LocalHub]:
     """Serve the files in `hashes`. One with an empty hash is listed like a small file, without it."""
     tree = []
     for name, sha256 in hashes.items():
@@ -133,7 +135,7 @@ def serving(folder: Path, hashes: Mapping[str, str], kind: str = "dataset") -> I
         def log_message(self, format: str, *args: Any) -> None:
             pass
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+    with ThreadingHTTPServer(("127.0.0.1", port), Handler) as server:
         hub = LocalHub(f"http://127.0.0.1:{server.server_port}")
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         try:

@@ -1,0 +1,1 @@
+"""Published checkpoints: their facts, stand-ins for their files, and trials of `murmura new`."""
