@@ -1,4 +1,4 @@
-"""Messages between two processes of this machine, over a Unix socket. Does not import torch.
+"""Messages between two processes that trust each other, over a socket. Does not import torch.
 
 Unlike a collective, a wait on a channel can be interrupted, and ends when the other process does.
 """

@@ -15,8 +15,11 @@ from murmura.node.commands.script import lockstep
 from murmura.swarm.hosting import spool
 
 CASE, WRAPPER, FOLDER, RANK = sys.argv[1], sys.argv[2], Path(sys.argv[3]), int(sys.argv[4])
-os.environ["GLOO_SOCKET_IFNAME"] = "lo"
-dist.init_process_group("gloo", f"file://{FOLDER / 'store'}", rank=RANK, world_size=2)
+if dist.is_torchelastic_launched():
+    dist.init_process_group("gloo")
+else:
+    os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+    dist.init_process_group("gloo", f"file://{FOLDER / 'store'}", rank=RANK, world_size=2)
 torch.manual_seed(0)
 model = nn.Sequential(nn.Linear(4, 9), nn.Tanh(), nn.Linear(9, 9), nn.Linear(9, 1))
 model[2].requires_grad_(requires_grad=False)

@@ -80,7 +80,7 @@ def attach(
     Frozen weights, buffers and module settings are not averaged. A warning names any that differ
     from another peer's or change during training.
 
-    The ranks of one machine that share a model through DDP or FSDP2 are one peer. All of them make
+    The ranks that share a model through DDP or FSDP2 are one peer. All of them make
     this call, after the model has been wrapped or sharded.
 
     Args:

@@ -5,16 +5,12 @@
       the node's jobs  --- gather/scatter ->   take part in each collective
     back to the script ------ "done" ----->  back to the script
 
-Commands travel over Unix sockets, and tensors over the script's own process group. A rank enters
+Commands travel over sockets, and tensors over the script's own process group. A rank enters
 a collective only on a command, so it can wait for other peers beyond the group's timeout.
 """
 
 from __future__ import annotations
 
-import datetime as dt
-import socket
-import tempfile
-from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, TypeVar
@@ -23,8 +19,8 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from murmura.node.commands.script.ranks import ONE_MACHINE
-from murmura.node.errors import ConfigError, NodeError
+from murmura.node.commands.script.rendezvous import connect
+from murmura.node.errors import NodeError
 from murmura.swarm.hosting.channel import Channel, ChannelClosedError, Message
 from murmura.swarm.script.tensors import LocalTensors, SharedTensors
 
@@ -33,8 +29,6 @@ T = TypeVar("T")
 MEET_S = 600.0
 """How long ranks wait for each other to reach the same call, as in NCCL's default."""
 _ALL_RANKS: Final = "call attach, optimizer.step and leave on every rank, in the same order"
-_meetings: Final = Counter[str]()
-"""By process group: how often this process has attached."""
 
 
 class RankError(NodeError):
@@ -159,39 +153,7 @@ class Lockstep:
 
 
 def _connect(group: dist.ProcessGroup) -> dict[int, Channel]:
-    """Return rank 0's channel to each other rank, or another rank's to rank 0."""
-    _meetings[group.group_name] += 1
-    store = group.get_group_store()
-    key = f"murmura/{_meetings[group.group_name]}"
     try:
-        return {0: _dial(store, key, group.rank())} if group.rank() else _accept(store, key, group)
+        return connect(group, MEET_S)
     except (TimeoutError, dist.DistStoreError, ChannelClosedError) as error:
         raise RankError("not every rank has called attach", _ALL_RANKS) from error
-
-
-def _accept(store: Any, key: str, group: dist.ProcessGroup) -> dict[int, Channel]:
-    with (
-        tempfile.TemporaryDirectory(prefix="murmura-") as folder,  # only this user can enter
-        socket.socket(socket.AF_UNIX) as listener,
-    ):
-        listener.bind(path := f"{folder}/ranks")
-        listener.listen(group.size())
-        listener.settimeout(MEET_S)
-        store.set(key, path)
-        channels = [Channel(listener.accept()[0]) for _ in range(1, group.size())]
-    store.delete_key(key)  # a launcher's store outlives a restart of the ranks
-    return {channel.receive()["rank"]: channel for channel in channels}
-
-
-def _dial(store: Any, key: str, rank: int) -> Channel:
-    store.wait([key], dt.timedelta(seconds=MEET_S))
-    with socket.socket(socket.AF_UNIX) as end:
-        try:
-            end.connect(store.get(key).decode())
-        except OSError as error:
-            raise ConfigError(
-                f"rank {rank} cannot reach rank 0 on this machine: {error}", ONE_MACHINE
-            ) from error
-        channel = Channel(end)
-    channel.send("hello", rank=rank)
-    return channel

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import os
 from collections.abc import Iterator
 from typing import Any, Final, cast
 
@@ -13,7 +12,6 @@ import torch.distributed as dist
 from murmura.node.errors import ConfigError
 from murmura.swarm.script.tensors import is_sharded
 
-ONE_MACHINE: Final = "launch the script on each machine separately; each joins as a peer"
 SUPPORTED: Final = "use DDP or FSDP2 (`fully_shard`), with an optimizer of torch.optim"
 _WRAPPERS: Final = {"DistributedDataParallel": "DDP", "FullyShardedDataParallel": "FSDP1"}
 """By class name, so that FSDP is not imported."""
@@ -29,8 +27,6 @@ def shared_group(optimizer: torch.optim.Optimizer) -> dist.ProcessGroup | None:
     group, kind = next(iter(kinds.items()), (None, ""))
     if group is None or (kind == "DDP" and group.size() == 1):
         return None
-    if group.size() > int(os.environ.get("LOCAL_WORLD_SIZE") or group.size()):
-        raise ConfigError(f"the {group.size()} ranks are on several machines", ONE_MACHINE)
     return group
 
 

@@ -48,7 +48,7 @@ class TrainerCallback(_Base):  # type: ignore[misc]
     limit first leaves early.
 
     Each peer shuffles its dataset differently, and its learning-rate schedule follows the run's
-    progress. Under `torchrun` or `accelerate launch`, the machine's ranks are one peer.
+    progress. Under `torchrun` or `accelerate launch`, the job's ranks are one peer.
 
     Args:
       swarm_or_invite: The `Swarm` or invite of the run to join. If `None`, starts a new run and

@@ -60,11 +60,10 @@ def test_a_wrapper_is_found_from_the_optimizer_alone():
     assert shared_group(sgd(model)) is None
 
 
-def test_ranks_on_several_machines_are_refused(monkeypatch):
+def test_ranks_on_several_machines_are_one_peer(monkeypatch):
     monkeypatch.setenv("LOCAL_WORLD_SIZE", "1")
     wrapped = ddp(make_model(1))
-    with pytest.raises(murmura.NodeError, match="on several machines"):
-        murmura.attach(sgd(wrapped), model=wrapped)
+    assert shared_group(sgd(wrapped)) is dist.group.WORLD
 
 
 def test_fsdp1_is_refused_by_name_when_a_trainer_hides_it():
