@@ -16,6 +16,8 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Final
 
+STALLED: Final = "the compute thread has made no progress"
+"""Begins the problem of a node that should be restarted."""
 GRACE_S: Final = 60.0
 """The grace period after training starts, and after each step."""
 LOADING_S: Final = 600.0

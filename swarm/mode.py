@@ -180,6 +180,8 @@ class RunContext:
     """The stages that this node's memory can hold, largest first; empty if that is unknown."""
     can_hold: Callable[[Forecast], bool] = lambda part: True
     """Whether a part of this size fits in this node's memory."""
+    siblings: tuple[PeerID, ...] = ()
+    """If this machine has a node per device: all of them, with the operator's own first."""
     fetch_weights: Callable[[Cut], Awaitable[None]] | None = None
     """Waits until a stage's pretrained weights are on disk; None if all are."""
     prefetch_weights: Callable[[Cut], Awaitable[None]] | None = None

@@ -160,6 +160,8 @@ class ModeInfo:
     """Whether the mode supports GPUs and `measure` takes a `device` keyword. Otherwise CPU only."""
     takes_devices: bool = False
     """Whether one node can use several devices."""
+    node_per_device: bool = False
+    """Whether a node with several devices starts a further node for each of the others."""
     metrics: tuple[Metric, ...] = ()
     """Mode-specific metrics, in addition to those common to all modes."""
     check_node_options: Callable[[RunSpec, NodeOptions], None] = lambda run, node_options: None

@@ -62,6 +62,8 @@ class Rates:
         self.received_bytes = 0
         self.hub_bytes = 0
         """Metered downloads from the Hugging Face Hub. The two counts above are of peers."""
+        self.sibling_bytes = 0
+        """All traffic of the nodes that this one runs on further devices."""
         self.total_bytes_max = math.inf
         """The value of `total_bytes` at which the operator's allowance will be used up."""
         self.is_exhausted = False
@@ -71,7 +73,7 @@ class Rates:
 
     @property
     def total_bytes(self) -> int:
-        return self.sent_bytes + self.received_bytes + self.hub_bytes
+        return self.sent_bytes + self.received_bytes + self.hub_bytes + self.sibling_bytes
 
     async def sending(self, byte_count: int) -> None:
         self.sent_bytes += byte_count

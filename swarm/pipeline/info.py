@@ -122,6 +122,7 @@ INFO: Final = ModeInfo(
         "journal_problem",
     ),
     takes_device=True,
+    node_per_device=True,
     measure="murmura.swarm.pipeline.planning.measure:measure",
     metrics=(
         Metric(key="tokens_per_second", help="Training throughput of the whole run."),

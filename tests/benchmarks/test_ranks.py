@@ -5,7 +5,7 @@ import signal
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
@@ -14,18 +14,19 @@ from benchmarks.multi_device import scripts
 from murmura.swarm.system.readings import family, is_alive
 from testkit.node.processes import REPOSITORY, Daemon, daemons, environment, murmura
 from testkit.patience import PATIENCE_S
+from testkit.processes import homes
 from tests.devices.runs import until, write_run
 
 pytestmark = pytest.mark.process
 
 
 @contextmanager
-def two_ranks(case, wrapper, folder):
+def two_ranks(case, wrapper, folder, launcher=lambda rank: [sys.executable]):
     with ExitStack() as stack:
         ranks = []
         for rank in "01":
             command = (
-                sys.executable,
+                *launcher(int(rank)),
                 "-m",
                 "tests.benchmarks.rank_scripts",
                 case,
@@ -45,8 +46,34 @@ def two_ranks(case, wrapper, folder):
                     )
                 )
             )
-            stack.callback(process.kill)
+            stack.callback(kill_family, process)
         yield ranks
+
+
+def kill_family(process):
+    for pid in family(process.pid) if process.poll() is None else ():
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+
+
+@pytest.fixture
+def torchrun(tmp_path_factory):
+    """Return the launcher of two machines, which share neither a network stack nor sockets on disk."""
+    if problem := homes.missing():
+        pytest.skip(problem)
+    temporary = tmp_path_factory.mktemp("t")
+
+    def launcher(rank):
+        return [
+            *("nsenter", f"--net={network.namespace([*homes.PUBLIC][rank])}", "unshare", "--mount"),
+            *("sh", "-c", 'mount -t tmpfs none "$0" && exec "$@"', temporary),
+            *("env", f"TMPDIR={temporary}", "GLOO_SOCKET_IFNAME=wan"),
+            *(sys.executable, "-m", "torch.distributed.run", "--nnodes=2", f"--node-rank={rank}"),
+            f"--master-addr={homes.PUBLIC['public']}",
+        ]
+
+    with homes.open_homes("cone") as network:
+        yield launcher
 
 
 def wait_until_gone(pids):
@@ -72,6 +99,20 @@ def test_the_ranks_of_a_script_stay_identical(tmp_path_factory, case, wrapper):
         outputs = [rank.communicate(timeout=PATIENCE_S)[0] for rank in ranks]
         assert [rank.returncode for rank in ranks] == [0, 0], "\n".join(outputs)
         assert ("without a last average" in outputs[0]) == (case == "leaves_alone")
+
+
+@pytest.mark.parametrize("wrapper", ["ddp", "fsdp2"])
+def test_a_job_on_two_machines_is_one_peer(tmp_path_factory, torchrun, wrapper):
+    with two_ranks("diverges", wrapper, tmp_path_factory.mktemp("r"), torchrun) as ranks:
+        outputs = [rank.communicate(timeout=2 * PATIENCE_S)[0] for rank in ranks]
+        assert [rank.returncode for rank in ranks] == [0, 0], "\n".join(outputs)
+
+
+def test_a_job_that_loses_a_machine_ends(tmp_path, torchrun):
+    with two_ranks("waits", "ddp", tmp_path, torchrun) as ranks:
+        assert any("training waits for" in line for line in ranks[0].stdout)
+        kill_family(ranks[1])
+        assert "rank 1 has ended" in ranks[0].communicate(timeout=PATIENCE_S)[0]
 
 
 @pytest.mark.parametrize("killed", [0, 1])
@@ -151,9 +192,9 @@ def test_a_daemon_survives_its_worker_pauses_and_resumes_with_other_devices(tmp_
         node.kill()  # `daemons` checks that its workers end too
 
 
-@pytest.mark.parametrize(("mode", "devices"), [("pipeline", "cpu,cpu"), ("moe", "all")])
-def test_other_modes_refuse_several_devices(tmp_path, mode, devices):
+@pytest.mark.parametrize("devices", ["cpu,cpu", "all"])
+def test_a_moe_run_refuses_several_devices(tmp_path, devices):
     flags = "--device", devices, "--listen", "/ip4/127.0.0.1/tcp/0"
-    done = murmura("run", str(write_run(tmp_path, mode)), *flags, home=tmp_path)
+    done = murmura("run", str(write_run(tmp_path, "moe")), *flags, home=tmp_path)
     assert done.returncode != 0
     assert "one node per GPU" in done.stderr

@@ -11,6 +11,7 @@ import torch
 from torch import nn
 
 from murmura.node.commands.doctor.gpu_check import check_gpus
+from murmura.node.machine.host import gpu_memory
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.device import find_device, find_devices, free_bytes, precision
@@ -118,3 +119,9 @@ def test_a_second_gpu_trains_and_does_not_mix_with_the_first(card):
 
     with torch.autograd.set_multithreading_enabled(True):
         assert trained(find_device("cuda:1")) == pytest.approx(trained("cpu"), rel=1e-4)
+
+
+def test_the_gpus_of_a_machine_are_listed_by_index(card, capsys):
+    card.count = 2
+    gpu_memory._main("all", "--indices")
+    assert capsys.readouterr().out.split() == ["0", "1"]

@@ -7,6 +7,7 @@ from unittest import mock
 import pytest
 import trio
 
+from murmura.node.stored.run.siblings import write_siblings
 from murmura.swarm.pipeline.stage.transcript import Transcript
 from testkit.attacks.stages import FALSE_ACCUSER, FAULTS, SOUND
 from testkit.world.exports import model_hash
@@ -253,5 +254,42 @@ def test_an_auditor_keeps_to_its_download_limit():
         await final_model(world, owner, world.node("b"))
         assert [row["audited_step"] for row in audits(owner, "stages")] == [None, 9]
         assert "stage 0 is not audited: no other member can get" in owner.progress.warnings[0]
+
+    play(scenario)
+
+
+async def start_with_siblings(world, count):
+    """The first `count` of three hosts share a machine."""
+    hosts = await Run(world, THREE).start(a="--stage 0", b="--stage 1", c="--stage 2")
+    await world.until(lambda: all(host.run for host in hosts))
+    for host in hosts[:count]:
+        write_siblings(host.participation.membership.folder, [h.peer_id for h in hosts[:count]])
+        await host.stop()
+        host.start()
+    return hosts
+
+
+def test_two_nodes_of_a_machine_cannot_get_a_host_suspended():
+    async def scenario(world):
+        first, second, other = hosts = await start_with_siblings(world, 2)
+        await world.until(lambda: all(map(audited_step, hosts)))
+        assert [h.status()["services"]["pipeline"]["audits_passed"] for h in hosts] == [1, 0, 2]
+        for node in first, second:
+            set_fault(node, FALSE_ACCUSER)
+        await world.until(lambda: named(other, "accusations"))
+        assert not await world.within(120, lambda: named(other, "suspensions"))
+        assert [row["accuser"] for row in audits(other, "accusations")] == [str(first.peer_id)]
+
+    play(scenario)
+
+
+def test_a_machine_that_hosts_all_stages_has_neither_audits_nor_copies_elsewhere(sound_model):
+    async def scenario(world):
+        hosts = await start_with_siblings(world, 3)
+        assert await final_model(world, *hosts) == sound_model
+        section = hosts[0].status()["services"]["pipeline"]
+        assert section["stages_only_once"] == [0, 1, 2]
+        assert "stage 1 is not audited: no other machine can check it" in section["warnings"]
+        assert "no member can take a copy" in (await hosts[1].murmura("leave")).stderr
 
     play(scenario)

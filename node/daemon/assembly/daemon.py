@@ -25,6 +25,7 @@ from murmura.node.daemon.assembly.parts import assemble, permanent_services
 from murmura.node.daemon.assembly.public import serve_public
 from murmura.node.daemon.assembly.startup import Startup, prepared
 from murmura.node.daemon.completion.job import Job
+from murmura.node.daemon.devices.service import Devices
 from murmura.node.daemon.handlers.commands import command_table
 from murmura.node.daemon.monitoring import terminal
 from murmura.node.daemon.monitoring.disclosure import disclose, stop_warning
@@ -53,6 +54,7 @@ from murmura.node.stored.run.last_flags import keep_flags, restored_flags
 from murmura.node.stored.run.last_run import RESTARTED, keep_last_run, last_run_of
 from murmura.node.stored.run.membership import Membership
 from murmura.protocols.ids import RunID
+from murmura.swarm.hosting.device_names import names_several
 from murmura.swarm.system.calls import be_nice
 from murmura.swarm.system.readings import process_age_s
 from murmura.swarm.system.tether import end_tethered
@@ -225,6 +227,9 @@ async def serve(
             if opened is None and sys.stdout.isatty():
                 stays = job is None or not job.exits
                 infrastructure.start_soon(partial(terminal.show, participation, stays=stays))
+            if opened is None and names_several(startup.whole_config.device):
+                devices = Devices(participation, startup.division)
+                infrastructure.start_soon(machine.services.keep_running, devices)
             await _work(participation, punching, supervisor, build_services, job)
             machine.released.set()
             await control.answer_last()
@@ -328,6 +333,8 @@ async def _drain(participation: Participation, supervisor: Supervisor) -> None:
             log.warning("%s", warning)
     began_s = trio.current_time()
     await machine.services.drain(machine.lifecycle.drain_s, machine.overtime.wait)
+    if (devices := machine.services.find(Devices)) is not None:
+        await devices.wait_for_exits(supervisor.extend)
     log.info("drained: after_s=%.2f", trio.current_time() - began_s)
 
 

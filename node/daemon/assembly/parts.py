@@ -94,9 +94,13 @@ def assemble(
         lifecycle=lifecycle,
         services=ServiceGroup(rng),
         pausing=PausingService(
-            config, paths.state_dir, lifecycle, partial(store, "the pause setting"), allowance
+            startup.whole_config,
+            paths.state_dir,
+            lifecycle,
+            partial(store, "the pause setting"),
+            allowance,
         ),
-        memory=MemoryLimit(memory_max_bytes(config)),
+        memory=MemoryLimit(memory_max_bytes(startup.whole_config)),
         descriptors_max=startup.descriptors_max,
         clock=WallClock(network.unix_s, trio.current_time),
         started_unix_s=network.unix_s(),

@@ -9,10 +9,12 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from murmura.node.daemon.devices.division import Division, divide, needs_division
 from murmura.node.errors import BusyError, NodeError
 from murmura.node.machine.control.client import open_control
-from murmura.node.machine.host.config import EffectiveSettings
+from murmura.node.machine.host.config import EffectiveSettings, NodeConfig
 from murmura.node.machine.host.files import exclusive, kept_from_cleaners, write_atomically
+from murmura.node.machine.host.gpu_memory import gpu_memory_bytes
 from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.limits import raise_descriptor_limit
 from murmura.node.machine.host.paths import Paths
@@ -46,6 +48,12 @@ class Startup:
     data_place: str = ""
     access: Access = field(default_factory=Access)
     skip_reason: str = ""
+    division: Division | None = None
+    """If it is set, `effective` has only this node's share of the machine."""
+
+    @property
+    def whole_config(self) -> NodeConfig:
+        return self.division.whole if self.division else self.effective.config
 
 
 @contextmanager
@@ -77,7 +85,7 @@ def prepared(
             )
             with using(startup.membership.folder):
                 startup = _amended(startup)
-                yield _helping_if_unfit(startup, team) if team else startup
+                yield _divided(_helping_if_unfit(startup, team) if team else startup)
         finally:
             paths.socket.unlink(missing_ok=True)
             paths.socket_note.unlink(missing_ok=True)
@@ -126,6 +134,15 @@ def _helping_if_unfit(startup: Startup, team: Team) -> Startup:
         return startup
     effective = startup.effective.with_values(TEAM, host=False, train=False)
     return replace(startup, effective=effective, skip_reason=reason)
+
+
+def _divided(startup: Startup) -> Startup:
+    run = startup.membership.spec
+    if run is None or not needs_division(startup.effective.config, run):
+        return startup
+    division = divide(startup.effective, startup.membership, startup.identity.peer_id)
+    gpu_memory_bytes(division.first.config.device)  # cached for the event loop
+    return replace(startup, effective=division.first, division=division)
 
 
 def _amended(startup: Startup) -> Startup:

@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from murmura.node.daemon.devices.service import Devices
 from murmura.node.daemon.leaving.holdings import holdings_of
 from murmura.node.daemon.leaving.survey import survey
 from murmura.node.daemon.monitoring.disclosure import stop_warning
@@ -63,6 +64,8 @@ async def _leave(participation: Participation, params: Params) -> dict[str, Any]
 async def _hand_over(participation: Participation, *, force: bool) -> Handover:
     if participation.membership.spec is None:
         return Handover(None, 0, ())
+    devices = participation.machine.services.find(Devices)
+    of_devices = await devices.leave(force=force) if devices else []
     mode = _mode(participation)
     held = await holdings_of(participation, mode_hands_over=mode is not None)
     found = await survey(participation, held)
@@ -77,7 +80,7 @@ async def _hand_over(participation: Participation, *, force: bool) -> Handover:
         if not force:
             raise
         handover = replace(handover, remaining=error.remaining)
-    return replace(handover, remaining=(*found.remaining, *handover.remaining))
+    return replace(handover, remaining=(*of_devices, *found.remaining, *handover.remaining))
 
 
 async def _stop_waiting(participation: Participation, params: Params) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from typing import Final
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.machine import Machine
+from murmura.protocols.health import STALLED
 from murmura.protocols.lifecycle import LifecycleState
 
 TASK_S_MAX: Final = NodeConfig().stall_timeout_s
@@ -26,7 +27,7 @@ def alive_problem(machine: Machine) -> str:
     """Return why this process should be restarted, if it should."""
     seconds = machine.stalled_seconds()
     if seconds > machine.config.stall_timeout_s:
-        return f"the compute thread has made no progress for {seconds:.0f} s"
+        return f"{STALLED} for {seconds:.0f} s"
     return ""
 
 

@@ -14,6 +14,7 @@ from typing import Any, Final
 import trio
 
 from murmura.node.daemon.amendments.service import Amendments
+from murmura.node.daemon.devices.service import Devices
 from murmura.node.daemon.monitoring.liveness import alive_problem
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.training.mode_duty import DutyService
@@ -116,7 +117,9 @@ def unhealthy_reasons(participation: Participation) -> list[str]:
         for member in machine.services.members
         if not member.up and member.last_error
     ]
-    return reasons
+    devices = machine.services.find(Devices)
+    # A problem of the whole run would be repeated for each device.
+    return reasons or (devices.problems() if devices else [])
 
 
 def _peers_problem(machine: Machine) -> str | None:

@@ -8,6 +8,8 @@ from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.training.helping import is_to_begin
 from murmura.node.daemon.training.phase_start import begins_phase
 from murmura.node.machine.host.identity import verify_signature
+from murmura.node.modes import info_of
+from murmura.node.stored.run.siblings import read_siblings
 from murmura.node.stored.run_file.file_places import TEXT
 from murmura.node.stored.run_file.reading import options_of, refused_pattern
 from murmura.protocols.invite import check_address
@@ -49,6 +51,7 @@ def context_of(participation: Participation, run: RunSpec | None = None) -> RunC
         is_expelled=lambda peer: peer in allowlist.access.banned,
         files=participation.transfers.given,
         may_reuse=participation.transfers.may_reuse,
+        siblings=read_siblings(participation.membership.folder),
         is_founder=_is_founder(participation),
     )
 
@@ -86,6 +89,10 @@ async def _founding(participation: Participation) -> bool:
         return is_chosen
     if await participation.machine.host.peers():
         await participation.begun.look()
+    # Peers that have waited for a pipeline's founder to load its stage make it look like a joiner.
+    run = participation.run
+    if info_of(run.mode).stages(run) and not participation.membership.was_with_others:
+        is_chosen = is_chosen or (run.phase_id == run.run_id and participation.begun.awaits_us())
     return is_chosen and participation.begun.begin_here()
 
 

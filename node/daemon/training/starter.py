@@ -93,4 +93,6 @@ def watch_beginning(participation: Participation, nursery: trio.Nursery) -> None
         machine.directory,
         may_restart=may_restart,
     )
+    if participation.membership.first and machine.config.host:
+        participation.begun.note_founder()
     nursery.start_soon(participation.begun.run, participation.progress)

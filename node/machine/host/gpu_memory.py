@@ -12,6 +12,7 @@ from murmura.node.machine.host.gpus import has_driver
 from murmura.swarm.hosting.device_names import ALL, device_names
 
 _QUERY: Final = (sys.executable, "-P", "-m", "murmura.node.machine.host.gpu_memory")
+_INDICES: Final = "--indices"
 _TIMEOUT_S: Final = 120.0
 
 
@@ -28,13 +29,24 @@ def device_count(wanted: str) -> int:
     return max(1, len(_free_bytes(wanted) if wanted == ALL else device_names(wanted)))
 
 
+def selected_devices(wanted: str) -> list[str]:
+    """Return a setting for each device of a `device` setting. For `all`, this takes seconds."""
+    if wanted != ALL:
+        return device_names(wanted)
+    return [f"cuda:{index}" for index in _query(wanted, _INDICES)] or [ALL]
+
+
 def measure_free_bytes(wanted: str) -> tuple[int, ...]:
     """Return the free memory of each working GPU of a `device` setting. Takes seconds."""
+    return _query(wanted)
+
+
+def _query(wanted: str, *options: str) -> tuple[int, ...]:
     if "cpu" in device_names(wanted) or not has_driver():
         return ()
     try:
         done = subprocess.run(
-            [*_QUERY, wanted], capture_output=True, timeout=_TIMEOUT_S, check=True
+            [*_QUERY, wanted, *options], capture_output=True, timeout=_TIMEOUT_S, check=True
         )
         return tuple(map(int, done.stdout.rpartition(b"\n")[2].split()))
     except (OSError, ValueError, subprocess.SubprocessError):
@@ -44,15 +56,16 @@ def measure_free_bytes(wanted: str) -> tuple[int, ...]:
 _free_bytes = functools.cache(measure_free_bytes)
 
 
-def _main(wanted: str) -> None:
+def _main(wanted: str, *options: str) -> None:
     from murmura.swarm.hosting.device import find_devices, free_bytes
 
-    sizes = []
+    sizes = {}
     for device in find_devices(wanted):
         with suppress(RuntimeError):  # a broken GPU will not be used
-            sizes += [] if device == "cpu" else [free_bytes(device)]
-    sys.stdout.write("\n" + " ".join(map(str, sizes)))
+            if device != "cpu":
+                sizes[device.partition(":")[2]] = str(free_bytes(device))
+    sys.stdout.write("\n" + " ".join(sizes if _INDICES in options else sizes.values()))
 
 
 if __name__ == "__main__":
-    _main(sys.argv[1])
+    _main(*sys.argv[1:])

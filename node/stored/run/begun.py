@@ -24,7 +24,7 @@ _OBSERVE_S: Final = 0.5
 
 
 class StartMarker:
-    """What one node knows about the start of its run. Two empty files keep it."""
+    """What one node knows about the start of its run. Empty files keep it."""
 
     def __init__(
         self, run: RunSpec, folder: Path, directory: Directory, *, may_restart: bool = False
@@ -36,6 +36,7 @@ class StartMarker:
         self._key = run_key(run.run_id, name)
         self._known_file = folder / name
         self._present_file = folder / f"{name}-here"
+        self._founder_file = folder / f"{name}-founder"
         self._is_known = self._known_file.exists()
         self._was_present = self._present_file.exists()
         """This node was in the run from its start."""
@@ -46,6 +47,14 @@ class StartMarker:
         The first members may start again: they may all have been killed before any checkpoint.
         """
         return self._is_known and not (self._was_present or self._may_restart)
+
+    def note_founder(self) -> None:
+        """Record that this node is the one to create the run."""
+        _mark(self._founder_file)
+
+    def awaits_us(self) -> bool:
+        """Tell whether this node was to create the run, and knows of no training since."""
+        return not self._is_known and self._founder_file.exists()
 
     async def look(self) -> None:
         """Ask the DHT, unless the answer is known."""

@@ -237,7 +237,7 @@ def check_node_options(spec: RunSpec, node_options: NodeOptions) -> None:
         raise ConfigError(
             "this run computes in float64, which mps lacks", "use `murmura run --device cpu`"
         )
-    if names_several(node_options.device) and not info.takes_devices:
+    if names_several(node_options.device) and not (info.takes_devices or info.node_per_device):
         raise ConfigError(
             f"a node of a {spec.mode} run computes on one device",
             "start one node per GPU: `murmura run --device cuda:0 --state-dir DIR`, and so on",

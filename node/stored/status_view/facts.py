@@ -23,6 +23,10 @@ def work_facts(report: Status) -> Iterator[Fact]:
     section = section_of(report)
     if section.get("device") not in (None, "cpu"):
         yield Fact("devices", section["device"])
+    for node in service_of(report, "devices").get("nodes", ()):
+        idle = "has no stage yet" if node["running"] else "is not running"
+        state = idle if node["stage"] is None else f"hosts stage {node['stage']}"
+        yield Fact("devices", f"a further node on {node['device']} {state}")
     for line in section.get("own_data") or ():
         yield Fact("data", line)
     if "own_expert" in (holding := service_of(report, "holding") or section):

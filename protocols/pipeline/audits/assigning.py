@@ -19,7 +19,7 @@ from murmura.protocols.pipeline.view import Record, View
 
 AUDITED_REPLICAS_MAX: Final = 2
 """With more, a majority of a stage's replicas identifies a faulty one."""
-_AUDITORS_OWN: Final = ("no-memory", "no-weights", "no-copy")
+_AUDITORS_OWN: Final = ("same-machine", "no-memory", "no-weights", "no-copy")
 """Another member may not have these obstacles."""
 
 

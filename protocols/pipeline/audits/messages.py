@@ -20,6 +20,7 @@ _DOMAIN: Final = "murmura stage trace"
 
 Obstacle: TypeAlias = Literal[
     "no-auditor",
+    "same-machine",
     "no-memory",
     "no-weights",
     "downloading",

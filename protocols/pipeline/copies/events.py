@@ -34,6 +34,8 @@ class Situation:
     leader: PeerID
     silent: frozenset[PeerID] = frozenset()
     """The members that are known not to respond."""
+    siblings: frozenset[PeerID] = frozenset()
+    """The members on this machine. Their disks are lost together."""
     built: int | None = None
     """This member's stage, once its module is built."""
     synced: bool = False

@@ -81,8 +81,9 @@ class Holdings:
 
     @cached_property
     def staying(self) -> list[PeerID]:
-        """The other members that can take a copy."""
-        return [p for p, found in self.inventories.items() if p != self.me and not found.leaving]
+        """The members on other machines that can take a copy."""
+        here = {self.me, *self.situation.siblings}
+        return [p for p, found in self.inventories.items() if not (p in here or found.leaving)]
 
     @cached_property
     def leaving_weights(self) -> list[int]:
@@ -96,6 +97,12 @@ class Holdings:
 
     def hosts(self, stage: int) -> list[PeerID]:
         return [member.peer for member in self.situation.record.view.replicas(stage)]
+
+    def beside_hosts(self, stage: int) -> set[PeerID]:
+        """Return the members that are known to be on the machines of a stage's hosts."""
+        hosts = set(self.hosts(stage))
+        siblings = self.situation.siblings
+        return hosts | siblings if hosts & siblings else hosts
 
     def states(self, stage: int, step: int | None = None) -> list[Copy]:
         """Return the copies from which a stage can resume, oldest first and compact before exact."""

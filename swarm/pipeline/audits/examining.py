@@ -83,6 +83,10 @@ class Examiner:
     async def examine(self, order: Examine, chosen: StepChosen | None) -> Outcome:
         """Examine an accuser's evidence or, without any, the host's work on the chosen step."""
         subject = order.subject
+        # A machine neither vouches for itself, nor confirms its own accusation.
+        siblings = self._context.siblings
+        if subject.host in siblings or self._context.me in siblings[1:]:
+            return "same-machine"
         try:
             await self._prepare(subject.stage)
             if order.accuser is not None:

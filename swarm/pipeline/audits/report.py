@@ -18,6 +18,7 @@ _MISSES_SHOWN: Final = 2
 """One audit without a verdict is normal when members come and go."""
 _OBSTACLES: Final[Mapping[Obstacle, str]] = {
     "no-auditor": "no other member that keeps copies has answered",
+    "same-machine": "no other machine can check it",
     "no-memory": "no other member has the spare memory for one of its layers",
     "no-weights": "no other member can get its base weights within its disk and `--fetch-max-mb`",
     "downloading": "its auditor is still downloading its base weights",

@@ -230,6 +230,7 @@ class Copying:
             record=ledger.record,
             leader=ledger.leader_peer or ledger.record.lead,
             silent=silent,
+            siblings=frozenset(self._context.siblings),
             built=ledger.member.stage if is_built else None,
             synced=ledger.synced,
             state=self._steps.get(hosted.version) if hosted is not None else None,

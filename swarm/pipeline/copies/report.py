@@ -91,7 +91,7 @@ def _stage_row(core: Copies, stage: int, ages: dict[int, float]) -> dict[str, An
         (copy.round.step, peer)
         for copy in holdings.states(stage)
         for peer in holdings.holders[copy]
-        if peer not in holdings.hosts(stage)
+        if peer not in holdings.beside_hosts(stage)
     }
     step = max(elsewhere)[0] if elsewhere else None
     return {

@@ -1,5 +1,7 @@
 """Tiny mixtures, and the reference for Murmura's experts function."""
 
+from typing import Any
+
 import torch
 
 from murmura.protocols.run.model import LoraSpec
@@ -47,7 +49,7 @@ def trained(network):
     return [weight for weight in network.parameters() if weight.requires_grad]
 
 
-def use_library_experts(module, implementation="grouped_mm"):
+def use_library_experts(module: Any, implementation: str = "grouped_mm") -> Any:
     """Restore the functions of `transformers` and `peft` in a module, and return it."""
     for each in module.modules():
         if hasattr(each, "parameter_name"):

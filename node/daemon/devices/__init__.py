@@ -1,0 +1,1 @@
+"""A node for each device of a machine, started by one command."""
