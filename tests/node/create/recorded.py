@@ -24,6 +24,8 @@ _MACHINE = {
     "murmura.node.machine.host.container._folders": (),
     "murmura.node.stored.forecast.memory.total_memory_bytes": 16 << 30,
     "secrets.token_hex": "c0ffee",
+    # The recorded IDs include the hashes of the incomplete weights of `_write_model`.
+    "murmura.node.commands.create.model_folder.check_weights": None,
 }
 _TEMPLATE = (
     "{% for m in messages %}<s>{{ m.role }}\n{{ m.content }}<end>\n{% endfor %}"
