@@ -15,11 +15,13 @@ from typing import Any, Final
 import click
 
 from benchmarks.bounds import outside
-from benchmarks.published import experts, mixtures, real, stage_memory
+from benchmarks.published import catalogue, experts, mixtures, real, stage_memory
 from benchmarks.workers import processor
 
-AT_LEAST: Final = {"expert_token_speedup": 20, "expert_training_speedup": 2}
+AT_LEAST: Final = {"catalogue_size": 25, "expert_token_speedup": 20, "expert_training_speedup": 2}
 AT_MOST: Final = {
+    "catalogue_failures": 0,
+    "new_peak_gb": 1.5,
     "expert_token_error": 1e-5,
     "expert_training_error": 1e-5,
     "stage_forecast_error": 0.2,
@@ -64,7 +66,7 @@ def main(*, as_json: bool, is_real: bool, data: Path | None, keep: Path | None) 
 def _measure(folder: Path) -> dict[str, Any]:
     qwen = mixtures.write_mixture(folder / "qwen", mixtures.QWEN)
     granite = mixtures.write_mixture(folder / "granite", mixtures.GRANITE)
-    return experts.figures(qwen) | stage_memory.figures(folder, qwen, granite)
+    return experts.figures(qwen) | stage_memory.figures(folder, qwen, granite) | catalogue.figures()
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -12,8 +12,9 @@ from murmura.node.machine.host.paths import Paths
 from murmura.node.modes import info_of
 from murmura.node.stored.catalogue import Entry
 from murmura.node.stored.removal import starting_points
-from murmura.node.stored.run.disk import EARLIER, GIVEN_UP, tree_bytes
+from murmura.node.stored.run.disk import DEVICES_GIVEN_UP, EARLIER, GIVEN_UP, tree_bytes
 from murmura.node.stored.run.model_store import DOWNLOAD
+from murmura.node.stored.run.siblings import sibling_folders
 from murmura.node.stored.runs import read_stored
 from murmura.node.stored.summary import summarize
 from murmura.protocols.run import RunSpec
@@ -44,6 +45,14 @@ class Surplus:
 
 def surplus_of(paths: Paths, entry: Entry) -> list[Surplus]:
     """Verifies the checkpoints that stay. Raises NodeError and OSError."""
+    found: dict[str, tuple[Path, ...]] = defaultdict(tuple)
+    for folder in (entry.folder, *sibling_folders(entry.folder)):
+        for surplus in _of_node(paths, replace(entry, folder=folder)):
+            found[surplus.description] += surplus.paths
+    return [Surplus(description, files) for description, files in found.items()]
+
+
+def _of_node(paths: Paths, entry: Entry) -> list[Surplus]:
     state = summarize(entry)["state"]
     if state == "incomplete":
         return []
@@ -68,7 +77,10 @@ def surplus_of(paths: Paths, entry: Entry) -> list[Surplus]:
         files = tuple(file for c in older for file in (c.manifest_file, c.file))
         found += [
             Surplus("older checkpoints, to which the run could be rewound", files),
-            Surplus("checkpoints from before amendments and restarts", existing(EARLIER, GIVEN_UP)),
+            Surplus(
+                "checkpoints from before amendments and restarts",
+                existing(EARLIER, GIVEN_UP, DEVICES_GIVEN_UP),
+            ),
             Surplus("abandoned work, which no member has", existing(ABANDONED)),
         ]
     return [surplus for surplus in found if surplus.paths]

@@ -64,6 +64,11 @@ def frozen_bytes(model: Transformer, cut: Cut) -> int:
     return int(layers + _end_parameters(model, cut) * max(16, model.base_bits)) // 8
 
 
+def loading_bytes(model: Transformer) -> int:
+    """Return the host memory for reading a mixture: about one layer's experts in 16 bits."""
+    return 2 * model.width * _expert_features(model)
+
+
 def untuned_bytes(model: Transformer, cut: Cut) -> int:
     """Return the size of a frozen copy of the pretrained weights. Adapters need none."""
     return 0 if model.lora else parameters_of(model, cut) * UNTUNED_BITS // 8

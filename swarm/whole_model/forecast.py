@@ -75,7 +75,7 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
             memory_bytes=device + shared,
             device_bytes=device,
             # The model is loaded on the host, and swapped there to evaluate other parameters.
-            host_bytes=max(weights, shared + vector),
+            host_bytes=max(weights + footprint.loading_bytes(model), shared + vector),
             activation_bytes_min=least,
             activation_bytes_max=most,
             gpu_activation_bytes_max=activations.size(tokens, footprint.Savings()),

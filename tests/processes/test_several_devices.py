@@ -68,12 +68,18 @@ def test_one_machine_trains_through_a_crash_a_pause_an_amendment_and_a_restart(t
         until(node, lambda status: section(status).get("steps") == steps + 1)
         step = section(trains_on(node))["step"]
         assert (node.stop(), node.left_behind()) == (0, set())
-        succeeds(node, "export", str(folder / "model.safetensors"))
+        assert node.json("export", str(folder / "adapters"))["step"] >= step
         started.append(node := Daemon(folder / "a"))
         assert section(until(node, lambda status: section(status).get("step")))["step"] >= step
         trains_on(node)
         node.kill()
         assert not node.left_behind()
+        (further,) = folder.glob("a/runs/*/devices/1/runs/*")
+        (further / "quantized").mkdir(exist_ok=True)
+        succeeds(node, "runs", "prune", "--yes")
+        assert [(further / name).exists() for name in ("quantized", "checkpoints")] == [False, True]
+        succeeds(node, "checkpoints", "delete", "text", "--yes")
+        assert not (further / "checkpoints").exists()
 
 
 def test_a_lender_shares_its_limits_and_bans_and_hands_over_both_stages(tmp_path_factory):

@@ -7,7 +7,7 @@ page. The others only host a stage, and keep their state inside its directory of
 from __future__ import annotations
 
 import re
-import time
+import shutil
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -18,14 +18,14 @@ from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.paths import Paths, make_private_dir
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.memory import memory_total_bytes
+from murmura.node.stored.run.disk import DEVICES_GIVEN_UP
 from murmura.node.stored.run.membership import Membership
-from murmura.node.stored.run.siblings import write_siblings
+from murmura.node.stored.run.siblings import DEVICES, write_siblings
 from murmura.protocols.ids import PeerID
 from murmura.protocols.names import NAME_MAX
 from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting.device_names import names_several
 
-_FOLDER: Final = "devices"
 _PORT: Final = re.compile(r"/(tcp|udp)/\d+")
 _INHERITED: Final = (
     "checkpoint_every_s",
@@ -87,7 +87,7 @@ def divide(effective: EffectiveSettings, membership: Membership, me: PeerID) -> 
     share = _share(config, 1 + len(further))
     siblings = []
     for number, device in enumerate(further, 1):
-        state_dir = membership.folder / _FOLDER / str(number)
+        state_dir = membership.folder / DEVICES / str(number)
         paths = Paths(state_dir, effective.paths.runtime_dir / str(number))
         paths.prepare()
         settings = _sibling_settings(config, number, paths) | share | {"device": device}
@@ -124,9 +124,11 @@ def _sibling_settings(config: NodeConfig, number: int, paths: Paths) -> dict[str
 
 def _set_aside(membership: Membership) -> None:
     """A run that starts anew must not resume from the further nodes' checkpoints."""
-    folder = membership.folder / _FOLDER
+    folder = membership.folder / DEVICES
+    aside = membership.folder / DEVICES_GIVEN_UP
     try:
         if folder.exists():
-            folder.rename(folder.with_name(f"{_FOLDER}-before-{time.strftime('%Y%m%d-%H%M%S')}"))
+            shutil.rmtree(aside, ignore_errors=True)
+            folder.rename(aside)
     except OSError as error:
         raise file_error(error, f"cannot set {folder} aside", "move it elsewhere") from error

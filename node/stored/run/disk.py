@@ -6,6 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from murmura.node.stored.run.siblings import DEVICES, sibling_folders
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
@@ -15,13 +16,15 @@ from murmura.swarm.state.checkpoint import FOLDER, WHOLE
 EARLIER: Final = "earlier"
 """Holds the checkpoints from before an amendment."""
 GIVEN_UP: Final = f"{FOLDER}-given-up"
-KEPT: Final = (FOLDER, WHOLE, EARLIER, ABANDONED, GIVEN_UP)
+DEVICES_GIVEN_UP: Final = f"{DEVICES}-given-up"
+KEPT: Final = (FOLDER, WHOLE, EARLIER, ABANDONED, GIVEN_UP, DEVICES_GIVEN_UP)
 """The subdirectories of a run that hold checkpoints."""
 
 
 def checkpoint_folders(run: Path) -> list[Path]:
-    """Return the checkpoint directories that exist in a run's directory."""
-    return [path for name in KEPT if (path := run / name).is_dir()]
+    """Return the checkpoint directories that exist in a run's directory, for all devices."""
+    folders = (run, *sibling_folders(run))
+    return [path for folder in folders for name in KEPT if (path := folder / name).is_dir()]
 
 
 def checkpoint_bytes(run: Path) -> int:

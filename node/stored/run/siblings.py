@@ -9,7 +9,18 @@ from typing import Final
 from murmura.node.machine.host.files import write_atomically
 from murmura.protocols.ids import PeerID
 
+DEVICES: Final = "devices"
+"""In the first node's directory of a run: the state directories of the others."""
 _FILE: Final = "siblings"
+
+
+def sibling_folders(folder: Path) -> list[Path]:
+    """Return the further nodes' directories of a run, given the first node's."""
+    return sorted(folder.glob(f"{DEVICES}/*/runs/{folder.name}"))
+
+
+def sibling_state_dirs(folder: Path) -> list[Path]:
+    return [each.parents[1] for each in sibling_folders(folder)]
 
 
 def read_siblings(folder: Path) -> tuple[PeerID, ...]:

@@ -48,7 +48,8 @@ def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
         parameters_of(model, cut),
         memory_bytes=device + host,
         device_bytes=device,
-        host_bytes=max(weights, host + 2 * vector),  # the optimizer step stays on the host
+        # The optimizer step stays on the host.
+        host_bytes=max(weights + footprint.loading_bytes(model), host + 2 * vector),
         activation_bytes_min=activations.size_within(microbatch, 0),
         activation_bytes_max=activations.size(
             microbatch if cut.is_last else tokens, footprint.Savings()

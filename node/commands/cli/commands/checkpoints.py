@@ -27,6 +27,7 @@ from murmura.node.stored.catalogue import Entry, catalogue, choose, handle_of
 from murmura.node.stored.removal import reserved
 from murmura.node.stored.run import model_store
 from murmura.node.stored.run.disk import EARLIER, checkpoint_bytes, checkpoint_folders
+from murmura.node.stored.run.siblings import sibling_folders
 from murmura.node.stored.runs import stored_runs
 from murmura.protocols.run import StartSpec
 from murmura.protocols.schema import encode
@@ -285,14 +286,16 @@ def delete_command(*, run: str, yes: bool, as_json: bool, node: ChosenNode) -> N
     paths = node.paths()
     chosen = choose(catalogue(paths), run, prefix_min=1)
     with reserved(paths, chosen):
-        size = checkpoint_bytes(chosen.folder) + model_store.unshared_bytes(chosen.folder)
+        folders = (chosen.folder, *sibling_folders(chosen.folder))
+        size = checkpoint_bytes(chosen.folder) + sum(map(model_store.unshared_bytes, folders))
         text = f"the checkpoints of {chosen.title}: {size_text(size)}"
         if not (yes or as_json):
             click.confirm(f"delete {text}?", abort=True)
         for path in checkpoint_folders(chosen.folder):
             shutil.rmtree(path)
-        model_store.release(chosen.folder)
-        clear_cache(chosen.folder / QUANTIZED)
+        for folder in folders:
+            model_store.release(folder)
+            clear_cache(folder / QUANTIZED)
     if as_json:
         print_json({"schema_version": 1, "run_id": str(chosen.run_id), "bytes": size})
     else:
