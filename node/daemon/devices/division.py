@@ -123,7 +123,7 @@ def _sibling_settings(config: NodeConfig, number: int, paths: Paths) -> dict[str
 
 
 def _set_aside(membership: Membership) -> None:
-    """A run that starts anew must not resume from the further nodes' checkpoints."""
+    """A run that is started again at step 0 must not resume from the further nodes' checkpoints."""
     folder = membership.folder / DEVICES
     aside = membership.folder / DEVICES_GIVEN_UP
     try:

@@ -40,10 +40,10 @@ def test_each_working_gpu_gets_a_node_and_a_share_of_the_limits(start, monkeypat
         assert read_siblings(folder) == (startup.identity.peer_id, sibling.peer)
 
 
-def test_further_nodes_keep_their_state_until_the_run_starts_anew(start):
-    first, again, anew = (start(device="cpu,cpu", new_swarm=new) for new in (False, False, True))
-    assert first.division.siblings == again.division.siblings != anew.division.siblings
-    assert list(anew.membership.folder.glob("devices-given-up/1/identity.key"))
+def test_further_nodes_keep_their_state_until_the_run_is_restarted(start):
+    first, again, reset = (start(device="cpu,cpu", new_swarm=new) for new in (False, False, True))
+    assert first.division.siblings == again.division.siblings != reset.division.siblings
+    assert list(reset.membership.folder.glob("devices-given-up/1/identity.key"))
 
 
 def test_whole_models_and_nodes_that_host_nothing_stay_one_node(start):
