@@ -33,7 +33,9 @@ def page() -> Iterator[str]:
         f" sequences of {CONTEXT} tokens. LoRA has rank 16 and 16-bit weights, and QLoRA has 4-bit"
         " weights. `murmura new` [forecasts it](../memory.md) for your data and machines. For"
         " QLoRA on Gemma 4 E2B, add 3 GB: the forecast overlooks that its per-layer embeddings"
-        " keep 16 bits."
+        " keep 16 bits. MXFP4 and block-wise FP8 weights are widened first, so they need as much"
+        " as others; AWQ and GPTQ are refused. Mixtures need more than dense models, because each"
+        " expert has its own adapters. A member that downloads over 40 GB needs `--fetch-max-mb`."
     )
     header = [
         "| Model | `model_type` | Parameters | Download | Full tuning | LoRA | QLoRA"

@@ -92,6 +92,9 @@ class Resuming:
             found = dataclasses.replace(found, disk=found.disk.until(sound))
             copies = [copy for copy in copies if copy.manifest.version <= sound]
             goes_back = goes_back or sound == context.run.first_step
+        # Members that stopped before the first step have only the initial state to resume from.
+        if found.disk.newest.step == 0 and found.disk.newest.index and context.members_known:
+            goes_back = True
         usable = (copy for copy in copies if leads_to(found.disk.newest, *copy.manifest.order))
         step = max(complete_steps(usable, self._spec.stages), default=None)
         disk = found.disk.with_copies(step, self.stage, context.run.first_step, goes_back=goes_back)

@@ -1,4 +1,4 @@
-"""A founder that restarts after members have connected, but before the first step: real daemons."""
+"""Members that restart after they have met, but before the first step: real daemons."""
 
 import pytest
 
@@ -17,5 +17,21 @@ def test_the_run_starts(kind):
         await founder.stop()
         founder.start()
         await world.until(lambda: all(node.step for node in nodes), 120)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("ending", ["stop", "kill"])
+def test_a_pipeline_whose_members_all_ended_at_step_0_starts(ending):
+    async def scenario(world):
+        run = Run(world, KINDS["pipeline"])
+        nodes = await run.start(a="", b="")
+        await world.until(lambda: all(node.progress.in_run for node in nodes))
+        for node in nodes:
+            await getattr(node, ending)()
+        for node in nodes:
+            node.start()
+        await run.join(third := world.node("c"), nodes[0])
+        await world.until(lambda: all(node.step for node in (*nodes, third)), 180)
 
     play(scenario)
