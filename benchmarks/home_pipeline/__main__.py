@@ -6,8 +6,6 @@ idle cores and 16 GB of memory. Without --quality, it also needs root, iproute2 
 
 from __future__ import annotations
 
-import json
-import sys
 import tempfile
 import time
 from pathlib import Path
@@ -15,9 +13,8 @@ from typing import Any, Final
 
 import click
 
-from benchmarks.bounds import outside
+from benchmarks.bounds import outside, report_and_exit
 from benchmarks.home_pipeline import download, model, quality, scenarios
-from benchmarks.workers import processor
 from testkit.processes import homes
 
 AT_LEAST: Final = {"utilization": 0.8, "unequal_efficiency": 0.9}
@@ -82,12 +79,7 @@ def main(
         else:
             found = _prepare(folder) | _measure(folder)
             broken = outside(found, AT_LEAST, AT_MOST)
-    result = {key: round(v, 4) if isinstance(v, float) else v for key, v in found.items()}
-    seconds = round(time.monotonic() - started_s)
-    print(json.dumps(result | {"seconds": seconds, "ok": not broken, **processor()}))
-    for line in broken:
-        click.echo(line, err=True)
-    sys.exit(1 if broken else 0)
+    report_and_exit(found, broken, started_s)
 
 
 def _prepare(folder: Path) -> dict[str, Any]:

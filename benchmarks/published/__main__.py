@@ -5,8 +5,6 @@ docs/results.md describes the method. Needs Linux, and the extras `huggingface` 
 
 from __future__ import annotations
 
-import json
-import sys
 import tempfile
 import time
 from pathlib import Path
@@ -14,9 +12,8 @@ from typing import Any, Final
 
 import click
 
-from benchmarks.bounds import outside
+from benchmarks.bounds import outside, report_and_exit
 from benchmarks.published import catalogue, experts, mixtures, real, stage_memory
-from benchmarks.workers import processor
 
 AT_LEAST: Final = {"catalogue_size": 25, "expert_token_speedup": 20, "expert_training_speedup": 2}
 AT_MOST: Final = {
@@ -55,12 +52,7 @@ def main(*, as_json: bool, is_real: bool, data: Path | None, keep: Path | None) 
         else:
             found = _measure(folder)
             broken = outside(found, AT_LEAST, AT_MOST)
-    result = {key: float(f"{v:.4g}") if isinstance(v, float) else v for key, v in found.items()}
-    seconds = round(time.monotonic() - started_s)
-    print(json.dumps(result | {"seconds": seconds, "ok": not broken, **processor()}))
-    for line in broken:
-        click.echo(line, err=True)
-    sys.exit(1 if broken else 0)
+    report_and_exit(found, broken, started_s)
 
 
 def _measure(folder: Path) -> dict[str, Any]:

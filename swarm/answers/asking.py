@@ -27,6 +27,31 @@ if TYPE_CHECKING:
 BATCH_ROWS: Final = 16
 _ROW_TOKENS: Final = 512
 """A batch has fewer rows if they are longer than this, which bounds its key-value cache."""
+_TIMED_TOKENS: Final = 8
+
+
+class Pace:
+    """Tells early that answers of the expected length will miss a deadline, which saves the wait."""
+
+    def __init__(self, expected_tokens: int, deadline_s: float) -> None:
+        self.is_late = False
+        self._expected_tokens = expected_tokens
+        self._deadline_s = deadline_s
+        self._tokens = 0
+        self._latest_s = -math.inf
+        self._token_s = math.inf
+        """The shortest so far, which neither a prompt nor a stall distorts."""
+
+    def advance(self) -> bool:
+        """Note one generated token, and return `is_late`."""
+        now_s = time.monotonic()
+        self._tokens += 1
+        self._token_s = min(self._token_s, now_s - self._latest_s)
+        self._latest_s = end_s = now_s
+        if _TIMED_TOKENS <= self._tokens < self._expected_tokens:
+            end_s += (self._expected_tokens - self._tokens) * self._token_s
+        self.is_late |= end_s > self._deadline_s
+        return self.is_late
 
 
 def batches_of(questions: Sequence[Question], rows: int = BATCH_ROWS) -> Iterator[list[Question]]:
@@ -46,8 +71,8 @@ def batches_of(questions: Sequence[Question], rows: int = BATCH_ROWS) -> Iterato
 def ask_together(
     model: TokenTextModel, questions: Sequence[Question], deadline_s: float = math.inf
 ) -> list[str] | None:
-    """Answer one batch. Return None if `time.monotonic` passes the deadline first."""
-    from transformers import GenerationConfig, LogitsProcessorList
+    """Answer one batch. Return None if that cannot end by a deadline in `time.monotonic`."""
+    from transformers import GenerationConfig, LogitsProcessorList, StoppingCriteriaList
 
     network: Any = model.module.network
     language_model = model.language_model()
@@ -67,18 +92,19 @@ def ask_together(
         use_cache=True,
         prefill_chunk_size=piece if width > piece else None,
         max_new_tokens=max(limits),
-        max_time=None if deadline_s == math.inf else max(0.0, deadline_s - time.monotonic()),
         eos_token_id=sorted(stops) or None,
         pad_token_id=min(stops, default=0),
     )
+    pace = Pace(max(question.expected_tokens for question in questions), deadline_s)
     with torch.no_grad(), precision(device), quietly():
         output = network.generate(
             torch.tensor(rows, device=device),
             attention_mask=torch.tensor(mask, device=device),
             generation_config=config,
             logits_processor=LogitsProcessorList(model.processors),
+            stopping_criteria=StoppingCriteriaList([lambda *_, **__: pace.advance()]),
         )
-    if time.monotonic() > deadline_s:
+    if pace.is_late:
         return None
     codec = with_markers(language_model.codec)
     return [
@@ -92,6 +118,7 @@ def ask_in_turn(
 ) -> list[str] | None:
     """Like `ask_together`, for a model that takes one sequence at a time."""
     model = replace(model, codec=with_markers(model.codec))
+    pace = Pace(sum(question.expected_tokens for question in questions), deadline_s)
     answers = []
     for question in questions:
         text = ""
@@ -100,7 +127,7 @@ def ask_in_turn(
         with closing(completion):
             for piece in completion:
                 text += piece
-                if time.monotonic() > deadline_s:
+                if pace.advance():
                     return None
         answers.append(text)
     return answers

@@ -19,22 +19,22 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.answers.matching import final_part
 from murmura.swarm.answers.questions import Question
-from murmura.swarm.answers.sampled import Ask
+from murmura.swarm.answers.sampled import Ask, next_count
 from murmura.swarm.answers.words import contains, words_of
 from murmura.swarm.data.chat.errors import UnsupportedError
 from murmura.swarm.data.chat.render import render_prompt
 from murmura.swarm.data.examples.example import Message
 from murmura.swarm.model_files.folder import has_weights
+from murmura.swarm.planning.watching import SCORE_PART_S_MAX, score_share
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer
 
 _TOKENS: Final = 20
 _REASONING_TOKENS: Final = 512
-_SHARE: Final = 0.2
-"""Of a run's time, for its final score."""
+_FIRST_ROWS: Final = 3
+"""Few enough for a short run, and their time shows how many more fit."""
 _SECONDS_MIN: Final = 2.0
-_SECONDS_MAX: Final = 120.0
 
 
 def expected_words() -> dict[str, list[str]]:
@@ -81,26 +81,29 @@ def general_score(known: Sequence[tuple[bool, bool]]) -> GeneralScore:
     )
 
 
-def seconds_for(run: RunSpec, training_s: float) -> float:
-    """Return the time that a run may spend on these questions; 0 if it is too short, or has no base."""
-    seconds = min(_SECONDS_MAX, _SHARE * training_s)
+def seconds_for(run: RunSpec, training_s: float, spent_s: float = 0.0) -> float:
+    """Return the time that a run may spend on these questions; 0 if it is too short, or has no base.
+
+    Args:
+      spent_s: what the score of its own rows has taken.
+    """
+    seconds = min(SCORE_PART_S_MAX, score_share(run) * training_s - spent_s)
     return seconds if seconds >= _SECONDS_MIN and has_weights(Path(run.model.folder)) else 0.0
 
 
 def sampled_general(
     questions: Sequence[Question], *, before: Ask, after: Ask, rows: int, seconds: float
 ) -> GeneralScore | None:
-    """Ask both models the same questions, `rows` at a time. Return None if there is time for none."""
+    """Ask both models the same questions, up to `rows` at once. None if there is time for none."""
     deadline_s = time.monotonic() + seconds
     known: list[tuple[bool, bool]] = []
-    for start in range(0, len(questions), rows):
+    count = _FIRST_ROWS
+    while count > 0 and (chosen := questions[len(known) :][: min(count, rows)]):
         began_s = time.monotonic()
-        chosen = questions[start : start + rows]
         if not ((old := before(chosen, deadline_s)) and (new := after(chosen, deadline_s))):
             break
         known += zip(map(is_known, chosen, old), map(is_known, chosen, new), strict=True)
-        now_s = time.monotonic()
-        has_nothing_to_lose = not general_score(known).known_before
-        if has_nothing_to_lose or now_s - began_s > deadline_s - now_s:
+        if len(known) >= rows and not general_score(known).known_before:  # nothing to lose
             break
+        count = next_count(len(chosen), began_s, deadline_s)
     return general_score(known) if known else None

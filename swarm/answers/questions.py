@@ -45,6 +45,8 @@ class Question:
     """Accepted besides `expected`."""
     others: frozenset[Words] = frozenset()
     """The short answers of the dataset."""
+    expected_tokens: int = 0
+    """The length of the dataset's answer, with its reasoning."""
 
     def judge(self, reply: str) -> Verdict:
         """Judge a model's reply, which may include reasoning."""
@@ -93,6 +95,7 @@ def questions_in(
                 text=last_question(text, chat).strip(),
                 alternatives=corpus.alternatives.get(int(sequence["key"]), ()),
                 others=others,
+                expected_tokens=len(answer),
             )
 
 

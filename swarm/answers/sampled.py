@@ -13,16 +13,15 @@ from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.answers.asking import batches_of
 from murmura.swarm.answers.questions import Question, conversations, questions_in, shuffled
 from murmura.swarm.data.corpus.split import Corpus
+from murmura.swarm.planning.watching import OWN_ROWS_SHARE, SCORE_PART_S_MAX
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer
 
 Ask: TypeAlias = Callable[[Sequence[Question], float], list[str] | None]
-"""Answers some questions, or returns None once `time.monotonic` has passed a deadline."""
+"""Answers some questions, or returns None if it cannot by a deadline in `time.monotonic`."""
 
 SECONDS_MIN = 2.0
-_SECONDS_MAX: Final = 120.0
-_SHARE: Final = 0.03
 _ROWS_MAX: Final = 100
 """Maximum rows per split."""
 _FIRST_ROWS: Final = 2
@@ -32,7 +31,14 @@ _MARGIN: Final = 0.8
 
 def deadline_after(training_s: float) -> float:
     """Return the `time.monotonic` at which scoring ends, if it starts now."""
-    return time.monotonic() + min(_SECONDS_MAX, max(SECONDS_MIN, _SHARE * training_s))
+    return time.monotonic() + min(SCORE_PART_S_MAX, max(SECONDS_MIN, OWN_ROWS_SHARE * training_s))
+
+
+def next_count(rows: int, began_s: float, deadline_s: float) -> int:
+    """Return how many rows to ask next, after these have just been answered."""
+    now_s = time.monotonic()
+    fitting = _MARGIN * (deadline_s - now_s) * rows / max(1e-6, now_s - began_s)
+    return int(min(8 * rows, fitting))
 
 
 def sampled_answers(
@@ -63,9 +69,7 @@ def sampled_answers(
         for split, question in chosen:
             asked[split] += 1
             verdicts[split, question.judge(answers[question.start])] += 1
-        now_s = time.monotonic()
-        fitting = _MARGIN * (deadline_s - now_s) * len(chosen) / max(1e-6, now_s - began_s)
-        count = min(8 * count, int(fitting))
+        count = next_count(len(chosen), began_s, deadline_s)
     taught, held_out = (
         Score(asked[index], verdicts[index, "right"], len(rows), verdicts[index, "undecided"])
         if asked[index]

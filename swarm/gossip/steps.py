@@ -32,6 +32,8 @@ class Steps:
         self._optimizer = context.run.optimizer
         self._untested = 0
         """Steps since the last whose gain was measured."""
+        self._samples = 0
+        """This peer's part of the work that members divide."""
         self._source = context.source
         self._models = models
         self._retain = retain
@@ -65,8 +67,11 @@ class Steps:
         else:
             trained = self._train_and_test(assignment, correction)
         self._models.training_seconds += time.perf_counter() - started_s
-        is_due = trained.finite and self._is_evaluated(before, learner.trained)
-        return trained, self.evaluate(writes=True) if is_due else None
+        if assignment is None:
+            is_due = self._is_evaluated(before, learner.trained)
+        else:
+            is_due = self._completes_interval(len(assignment.positions))
+        return trained, self.evaluate(writes=True) if is_due and trained.finite else None
 
     def evaluate(self, *, writes: bool = False) -> Evaluation | None:
         learner = self._models.learner
@@ -113,3 +118,12 @@ class Steps:
         if step >= self._training.steps:
             return not self._models.spec.one_model
         return step // every > before // every
+
+    def _completes_interval(self, samples: int) -> bool:
+        """Count only this peer's samples, so that evaluations take the same share in any group."""
+        training = self._training
+        interval = training.evaluate_every * training.batch
+        before = self._samples
+        self._samples += samples
+        is_over = self._samples >= training.steps * training.batch
+        return bool(interval) and not is_over and self._samples // interval > before // interval

@@ -15,7 +15,7 @@ from murmura.swarm.data.sequences import PADDING
 from murmura.swarm.hosting.device import device_of, send
 from murmura.swarm.huggingface.drawn import redraw
 from murmura.swarm.huggingface.experts import route_experts
-from murmura.swarm.huggingface.frozen import FrozenWeight
+from murmura.swarm.huggingface.frozen import FrozenWeight, keep_widened
 from murmura.swarm.huggingface.fused import fuse_adapters
 from murmura.swarm.huggingface.loss import row_sums, token_losses
 from murmura.swarm.huggingface.meta import meta_parameters
@@ -49,6 +49,7 @@ PREFIX: Final = "network."
 """Our prefix to the `transformers` parameter names."""
 WHOLE: Final = Cut(range(0), is_first=True, is_last=True)
 """The whole model: both ends and all layers between them."""
+_WIDENED_SHARE: Final = 0.125
 _ANSWERS_MIN: Final = 2.0**-12
 """Minimum mean of answer tokens per sequence. No peer with valid data claims fewer."""
 
@@ -69,6 +70,8 @@ class CausalLm(StageModule):
         self.balance: Balance | None = None
         self.load_untuned: Callable[[], CausalLm] | None = None
         """Builds a frozen copy with the pretrained weights, if training changes them."""
+        self.widened_bytes = 0
+        """What keeping the frozen weights in float32 would add; 0 if they must stay as they are."""
         self.can_chunk = True
         self.is_fused = False
 
@@ -76,6 +79,10 @@ class CausalLm(StageModule):
         self.is_fused = True
         if hasattr(self.network, "peft_config"):
             fuse_adapters(self.network)
+
+    def use_spare_memory(self, spare_bytes: int) -> None:
+        if 0 < self.widened_bytes <= _WIDENED_SHARE * spare_bytes and device_of(self).type == "cpu":
+            keep_widened(self.network)
 
     def compilable(self) -> list[nn.Module]:
         """Attention depends on the packing, and compiled code would keep frozen weights widened.

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 import torch
-from torch import Tensor
+from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
 from murmura.swarm.hosting.progress import advance
@@ -39,6 +39,17 @@ def freeze(tensor: Tensor, bits: int) -> Tensor:
 def widened(weight: Tensor) -> Tensor:
     """Return what `freeze` has stored as an ordinary tensor."""
     return weight.widened() if isinstance(weight, FrozenWeight) else weight
+
+
+def keep_widened(module: nn.Module) -> None:
+    """Replace a module's frozen weights by ordinary tensors of the same values. Ties remain."""
+    wide: dict[Tensor, nn.Parameter] = {}
+    for owner in module.modules():
+        for name, weight in list(owner.named_parameters(recurse=False)):
+            if isinstance(weight, FrozenWeight):
+                if weight not in wide:
+                    wide[weight] = nn.Parameter(weight.widened(), requires_grad=False)
+                setattr(owner, name, wide[weight])
 
 
 class FrozenWeight(Tensor):

@@ -22,7 +22,7 @@ from murmura.swarm.huggingface.mixture import Balance, expert_weights
 from murmura.swarm.huggingface.targets import add_stage_adapters
 from murmura.swarm.model_files.folder import has_weights
 from murmura.swarm.models.cut import Cut
-from murmura.swarm.models.footprint import UNTUNED_BITS, Activations
+from murmura.swarm.models.footprint import UNTUNED_BITS, Activations, widened_bytes
 
 __all__ = ["PREFIX", "WHOLE", "CausalLm", "bare", "build", "build_whole", "count_parameters"]
 
@@ -40,6 +40,7 @@ def build(spec: HuggingFaceSpec, cut: Cut, seed: int) -> CausalLm:
     else:
         add_stage_adapters(module.network, spec.lora, cut)
     module.activations = Activations.of(spec, cut)
+    module.widened_bytes = widened_bytes(spec, cut)
     if expert_weights(module):  # a stage may have only dense layers
         module.balance = Balance.of(spec)
     return module

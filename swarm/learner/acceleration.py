@@ -72,6 +72,8 @@ class Acceleration:
         if isinstance(module, StageModule):
             if wanted.fused:
                 module.fuse()
+                if not self._cpu_bfloat16:
+                    module.use_spare_memory(spare_bytes or 0)
             # torch's compiler for Apple GPUs is a prototype.
             if wanted.compile and fits(_COMPILER_BYTES) and self._device.type != MPS:
                 self._parts = module.compilable()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -36,6 +37,7 @@ def score_answers(
     """Score the final parameters (n,) of a run on conversations, within a share of `training_s`."""
     from murmura.swarm.huggingface.text_model import writer_of
 
+    began_s = time.monotonic()
     deadline_s = deadline_after(training_s)
     chat = run.data.chat
     assert chat is not None
@@ -51,15 +53,16 @@ def score_answers(
                 step=run.training.steps,
                 deadline_s=deadline_s,
             )
-            return with_general(answers, _general(run, model, training_s), run.training.steps)
+            seconds = general.seconds_for(run, training_s, time.monotonic() - began_s)
+            return with_general(answers, _general(model, seconds), run.training.steps)
     finally:
         hosted.module.train()
 
 
-def _general(run: RunSpec, model: TokenTextModel, training_s: float) -> GeneralScore | None:
+def _general(model: TokenTextModel, seconds: float) -> GeneralScore | None:
     """Without adapters, a copy of the base model takes the memory that the gradient has left."""
     assert model.chat is not None
-    if not (seconds := general.seconds_for(run, training_s)):
+    if not seconds:
         return None
 
     def before(questions: Sequence[Question], deadline_s: float) -> list[str] | None:

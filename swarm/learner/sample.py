@@ -8,12 +8,13 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from murmura.swarm.kinds.models.base import Writer
+from murmura.swarm.planning.watching import SAMPLE_SHARE
 
 LENGTH_BYTES: Final = 160
 SECONDS_MAX: Final = 5.0
 """The time limit of a sample, which a large model therefore cuts short."""
-_SHARE: Final = 0.05
-"""The share of a peer's time that samples may take."""
+SECONDS_MIN: Final = 2.0
+"""That limit at the start of a run."""
 _PROMPT_MAX: Final = 48
 _SEED: Final = 0
 """Fixed, so that samples differ only by what the model has learned."""
@@ -47,8 +48,13 @@ class Turns:
             return None
         sample = write()
         ended_s = time.perf_counter()
-        self._next_s = ended_s + (ended_s - began_s) / _SHARE
+        self._next_s = ended_s + (ended_s - began_s) / SAMPLE_SHARE
         return sample
+
+
+def seconds_after(training_s: float) -> float:
+    """Return the time limit for the samples of one evaluation."""
+    return min(SECONDS_MAX, max(SECONDS_MIN, SAMPLE_SHARE * training_s))
 
 
 def beginning(text: str) -> str:

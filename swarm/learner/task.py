@@ -14,6 +14,7 @@ import logging
 import math
 import random
 import struct
+import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -44,7 +45,7 @@ from murmura.swarm.kinds.opening import read_data
 from murmura.swarm.learner.batch import Batch as Batch
 from murmura.swarm.learner.batch import ExampleBatch, sequence_losses, tensors_of
 from murmura.swarm.learner.preview import preview
-from murmura.swarm.learner.sample import SECONDS_MAX, Sample
+from murmura.swarm.learner.sample import Sample, seconds_after
 from murmura.swarm.models.classifier_sizes import SampleShape
 from murmura.swarm.models.footprint import microbatch_tokens
 from murmura.swarm.rehearsal.variation import varied_examples
@@ -320,6 +321,7 @@ class TextTask:
         self._varied = varied_examples(run, text)
         self._dataset = self._drawn_by(b"")
         self._rehearsal = Rehearsal(run) if run.training.rehearsal else None
+        self._opened_s = time.perf_counter()
 
     @property
     def quota(self) -> Quota | None:
@@ -414,7 +416,8 @@ class TextTask:
             return None
         module.eval()
         try:
-            seconds_max = None if self._taught is None else SECONDS_MAX / 2
+            prompts = 1 if self._taught is None else 2
+            seconds_max = seconds_after(time.perf_counter() - self._opened_s) / prompts
             return preview(self._run, text, module, seconds_max=seconds_max)
         except (DataError, UnsupportedError) as error:  # training does not depend on a sample
             log.warning("no sample: %s", error)

@@ -9,6 +9,7 @@ import functools
 import hashlib
 import json
 import re
+import threading
 from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any, Final, Literal
@@ -81,6 +82,7 @@ _CONFIG_BYTES_MAX: Final = 1 << 20
 _LIST_BYTES_MAX: Final = 16 << 20
 """For files that list thousands of added tokens or tensors."""
 _READ_BYTES: Final = 1 << 20
+_HASHING: Final = threading.Lock()
 
 
 def is_library(path: Path) -> bool:
@@ -292,7 +294,8 @@ def end_tokens(folder: Path) -> tuple[int, ...]:
 
 def _hashed(path: Path) -> NamedFile:
     found = path.stat()
-    return _hashed_once(path, found.st_size, found.st_mtime_ns, found.st_ino)
+    with _HASHING:  # a starting node's threads would each read all weights
+        return _hashed_once(path, found.st_size, found.st_mtime_ns, found.st_ino)
 
 
 @functools.lru_cache(maxsize=1024)

@@ -30,6 +30,9 @@ class StageModule(nn.Module):
     def fuse(self) -> None:
         """Switch to faster operations that differ only in rounding, if the model has any."""
 
+    def use_spare_memory(self, spare_bytes: int) -> None:
+        """Take a small part of this much host memory, if that makes float32 products faster."""
+
     def compilable(self) -> list[nn.Module]:
         """Return the repeated parts that `torch.compile` can trace whole, each by itself."""
         return []

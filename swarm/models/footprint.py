@@ -26,6 +26,7 @@ UNTUNED_BITS: Final = 16
 _LOGIT_COPIES: Final = 3
 """Log probabilities, their gradient and that of the logits exist at the same time."""
 _COPIED_BYTES_MAX: Final = 256 << 20
+_WIDENED_BYTES_MAX: Final = 1 << 30
 _SAMPLE_BYTES: Final = 64
 FROZEN_BITS: Final = {32: 32.0, 16: 16.0, 8: 8.25, 4: 4.25}
 """Including the scales of quantized blocks."""
@@ -62,6 +63,15 @@ def frozen_bytes(model: Transformer, cut: Cut) -> int:
         return 0
     layers = model.layer_parameters * len(cut.layers) * FROZEN_BITS[model.base_bits]
     return int(layers + _end_parameters(model, cut) * max(16, model.base_bits)) // 8
+
+
+def widened_bytes(model: Transformer, cut: Cut) -> int:
+    """Return the spare memory in which a CPU keeps a 16-bit base in float32; 0 if it never does.
+
+    That saves a conversion in every product. Only a small model's memory is worth the time.
+    """
+    size = frozen_bytes(model, cut) if model.base_bits == 16 and not model.mixture else 0
+    return size if size <= _WIDENED_BYTES_MAX else 0
 
 
 def loading_bytes(model: Transformer) -> int:

@@ -787,7 +787,8 @@ class PipelineMode:
         every = self._run.training.evaluate_every
         if self._run.teaches_facts:
             return bool(every) and record.step % every == 0
-        return record.held_out_loss is not None
+        # The first step evaluates the untrained model.
+        return record.held_out_loss is not None and record.step > 1
 
     def _credit(self, record: Record) -> None:
         """A microbatch's samples are divided equally among the stages that computed it."""

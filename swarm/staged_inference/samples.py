@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -28,14 +29,14 @@ from murmura.swarm.inference.sampling import Sampling
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.learner.preview import chat_format_of, prompt_of
 from murmura.swarm.learner.sample import write_sample
+from murmura.swarm.planning.watching import SAMPLE_SHARE
 from murmura.swarm.staged_inference.client import GenerationClient
 
 log = logging.getLogger(__name__)
 
 _SECONDS_MAX: Final = 30.0
 """Longer than in other modes, because each token waits for training calls."""
-_SHARE: Final = 0.05
-"""Fraction of the run's time for the samples of all members."""
+_SECONDS_MIN: Final = 3.0
 _GENERAL_ROWS: Final = 3
 _RETRIES_S: Final = (2.0, 10.0, 60.0)
 _SCORE_RETRIES_S: Final = (2.0, 10.0)
@@ -62,35 +63,37 @@ class Samples:
 
     async def run(self, run: RunSpec, text: RunText, client: GenerationClient) -> None:
         """Never raises: training does not depend on samples."""
+        started_s = trio.current_time()
         try:
             await self._due.wait()
             writer = await trio.to_thread.run_sync(
                 _StageWriter, run, text, client, abandon_on_cancel=True
             )
-            while not await self._sample(writer, client):
+            while not await self._sample(writer, client, trio.current_time() - started_s):
                 await self._due.wait()
         except Exception:
             log.exception("no samples")
 
-    async def _sample(self, writer: _StageWriter, client: GenerationClient) -> bool:
+    async def _sample(
+        self, writer: _StageWriter, client: GenerationClient, training_s: float
+    ) -> bool:
         """Return whether the final model has given its sample."""
+        seconds = min(_SECONDS_MAX, max(_SECONDS_MIN, SAMPLE_SHARE * training_s))
         for retry_s in _RETRIES_S:
             began_s = trio.current_time()
             self._due = trio.Event()
-            self._next_s = began_s + _SECONDS_MAX / _SHARE
+            self._next_s = began_s + seconds / SAMPLE_SHARE
             try:
                 swarm = client.swarm()
                 writer.pinned = swarm.step == swarm.last_step
-                write = partial(
-                    write_sample, writer, seconds_max=_SECONDS_MAX / len(writer.prompts)
-                )
+                write = partial(write_sample, writer, seconds_max=seconds / len(writer.prompts))
                 sample, *taught = [await trio.to_thread.run_sync(write, p) for p in writer.prompts]
             except GenerationError as error:
                 log.debug("no sample: %s", error)
                 await trio.sleep(retry_s)
                 continue
-            members = sum(map(len, swarm.replicas))
-            self._next_s = began_s + (trio.current_time() - began_s) * members / _SHARE
+            # All members sample, but a token occupies only one of them at a time.
+            self._next_s = began_s + (trio.current_time() - began_s) / SAMPLE_SHARE
             self.latest = {"step": swarm.step, **encode(sample)}
             self.latest_taught = {"step": swarm.step, **encode(taught[0])} if taught else None
             log.info("sample: step=%d text=%s", swarm.step, shown(sample.text))
@@ -109,8 +112,9 @@ async def score_answers(
     assert isinstance(model.codec, TokenCodec)
     tokenizer = model.codec.tokenizer
 
-    def score_rows() -> Answers | None:
-        return sampled_answers(
+    def score_rows() -> tuple[Answers | None, float]:
+        began_s = time.monotonic()
+        answers = sampled_answers(
             as_corpus(text),
             tokenizer,
             chat,
@@ -118,9 +122,10 @@ async def score_answers(
             step=run.training.steps,
             deadline_s=deadline_after(training_s),
         )
+        return answers, time.monotonic() - began_s
 
     def score_general() -> GeneralScore | None:
-        if not (seconds := general.seconds_for(run, training_s)):
+        if not (seconds := general.seconds_for(run, training_s, spent_s)):
             return None
         untuned = replace(model, open_session=partial(session, untuned=True))
         return general.sampled_general(
@@ -131,7 +136,7 @@ async def score_answers(
             seconds=seconds,
         )
 
-    answers = await retried(score_rows)
+    answers, spent_s = await retried(score_rows)
     try:
         return with_general(answers, await retried(score_general), run.training.steps)
     except GenerationError as error:

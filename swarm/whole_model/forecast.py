@@ -68,6 +68,7 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     most = activations.size(min(microbatch, tokens), footprint.Savings())
     # Members of a verified run must compute alike, so none adapts its steps to its memory.
     least = most if run.security.verify else activations.size_within(run.sample_tokens_max, 0)
+    most += 0 if run.security.verify else footprint.widened_bytes(model, cut)
     return (
         Forecast(
             "the whole model",

@@ -10,6 +10,7 @@ from murmura.node.commands.create import scaling_rules
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.faster_mode import faster_mode_warning
 from murmura.node.commands.create.findings import Dataset, Findings
+from murmura.node.commands.create.job_time import duration_advice
 from murmura.node.commands.create.length import describe_passes
 from murmura.node.commands.create.members import efficiency_advice
 from murmura.node.commands.create.rehearsal import rehearsal_advice
@@ -35,6 +36,7 @@ def advice_on(run: RunSpec, choices: Choices, found: Findings) -> Iterator[str]:
     yield from rehearsal_advice(choices, data)
     passes = run.training.steps * run.training.batch / data.sequences
     yield describe_passes(min(passes, data.table.get("passes_max", passes)))
+    yield from duration_advice(run, choices)
     yield from efficiency_advice(run, choices, found)
     yield from faster_mode_warning(run, choices, found)
     if (model := found.model) is None:

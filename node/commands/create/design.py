@@ -18,6 +18,7 @@ class Work:
     batch: int
     steps: int
     evaluate_every: int
+    """The shortest interval that is of use. A short run cannot afford it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

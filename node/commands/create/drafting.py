@@ -9,17 +9,17 @@ from murmura.node.commands.create import byte_model, fine_tuning, pretraining
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.design import Design, Work
 from murmura.node.commands.create.draft import Draft
-from murmura.node.commands.create.findings import Dataset, Findings
+from murmura.node.commands.create.evaluations import evaluation_keys
+from murmura.node.commands.create.findings import Findings
 from murmura.node.commands.create.link import with_activations
 from murmura.node.commands.create.rehearsal import rehearsal_table
 from murmura.node.errors import ConfigError
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.hardware import Hardware
+from murmura.node.stored.forecast.job import watching_seconds
 from murmura.node.stored.forecast.plan import plan_for
-from murmura.protocols.shown import duration
 from murmura.swarm.planning.tables import Commented, Table, Workload, plain_values
 
-_EVALUATED_MIN: Final = 16
 _OVERRUN_MAX: Final = 1.01
 
 
@@ -34,13 +34,15 @@ def draft_run(choices: Choices, found: Findings, layers: tuple[int, ...] = ()) -
     while True:  # a shorter run may have another batch size, and so another overhead
         design = _design(choices, found)
         draft = _draft(choices, found, design).with_keys(choices.run_mode, placement)
+        if not asked_s or design.work.steps <= 1:
+            return draft
         if choices.stages > 1:
-            seconds, machines = _pipeline_time(draft, choices, found)
+            seconds = _pipeline_seconds(draft, choices, found)
         else:
-            seconds, machines = _time_alone(design, choices, found)
-        if not asked_s or seconds <= _OVERRUN_MAX * asked_s or design.work.steps <= 1:
-            takes = f"about {duration(seconds)} on {machines}"
-            return draft.with_keys("training", _length_keys(choices, found, design.work, takes))
+            seconds = _seconds_alone(design, choices, found)
+        seconds += watching_seconds(draft.run(), seconds)
+        if seconds <= _OVERRUN_MAX * asked_s:
+            return draft
         choices = replace(choices, hours=choices.hours / (seconds / asked_s))
 
 
@@ -56,7 +58,7 @@ def _draft(choices: Choices, found: Findings, design: Design) -> Draft:
             "model": design.model,
             "training": {
                 **_length_keys(choices, found, design.work),
-                **_evaluation_keys(choices, found.data, design.work),
+                **evaluation_keys(choices, found, design),
                 "rehearsal": rehearsal_table(found.data.rehearsal),
             },
             "optimizer": design.optimizer | _state_keys(choices),
@@ -87,30 +89,23 @@ def _workload(choices: Choices, found: Findings, design: Design) -> Workload:
     )
 
 
-def _time_alone(design: Design, choices: Choices, found: Findings) -> tuple[float, str]:
-    """Return one machine's seconds, and its description.
-
-    `plan_for` rounds differently, which would change the run IDs that `--hours` gives.
-    """
+def _seconds_alone(design: Design, choices: Choices, found: Findings) -> float:
+    """A CPU's speed is assumed and not measured, so that the same command gives the same run."""
     compute = choices.compute(found.cores)
     overhead_s = compute.overhead_s(
         layers=design.layers, trained_parameters=design.trained_parameters
     )
     work = design.work
-    seconds = work.seconds * compute.slowdown(width=design.width) + work.steps * overhead_s
-    where = "one such machine" if choices.tflops else "this machine"
-    return seconds, f"{where}; see `murmura plan` for more nodes"
+    return work.seconds * compute.slowdown(width=design.width) + work.steps * overhead_s
 
 
-def _pipeline_time(draft: Draft, choices: Choices, found: Findings) -> tuple[float, str]:
-    """Return a pipeline's seconds with its transfers, and a description of its machines."""
+def _pipeline_seconds(draft: Draft, choices: Choices, found: Findings) -> float:
+    """Return a pipeline's seconds with its transfers."""
     hardware = Hardware(choices.compute(found.cores), choices.upload)
     if choices.upload:
         draft = with_activations(draft, choices, found, say=lambda line: None)
     run = draft.run()
-    nodes = choices.member_count(run)
-    seconds = plan_for(run, hardware, nodes).seconds
-    return seconds, f"{nodes} {hardware.compute.name} with {hardware.link}"
+    return plan_for(run, hardware, choices.member_count(run)).seconds
 
 
 def _design(choices: Choices, found: Findings) -> Design:
@@ -122,36 +117,13 @@ def _design(choices: Choices, found: Findings) -> Design:
     return fine_tuning.design(choices, found, found.model)
 
 
-def _length_keys(choices: Choices, found: Findings, work: Work, takes: str = "") -> Table:
+def _length_keys(choices: Choices, found: Findings, work: Work) -> Table:
     if choices.own_data:  # it differs in size, so each member counts steps
         return {"batch": work.batch, "steps": work.steps}
     unit, count = choices.length.stated(work.tokens, per_pass=found.data.tokens)
     return {
         "batch": Commented(work.batch, "sequences per step, shared by all nodes"),
-        unit: Commented(count, takes),
-    }
-
-
-def _evaluation_keys(choices: Choices, data: Dataset, work: Work) -> Table:
-    """An evaluation costs about a tenth of the training between two."""
-    every = work.evaluate_every
-    if data.teach == "facts":
-        why = "they are memorized, so there is no validation loss; `murmura eval` checks them"
-        return {
-            "teach": Commented("facts", why),
-            "evaluate_every": Commented(every, "steps between the samples in `murmura status`"),
-        }
-    samples = max(_EVALUATED_MIN, every * work.batch // 4)
-    if choices.own_data:
-        total = "each member's"
-    elif data.validation_sequences:
-        samples = min(data.validation_sequences, samples)
-        total = f"{data.validation_sequences:,}"
-    else:
-        return {"evaluate_every": Commented(0, "there is no validation data")}
-    return {
-        "evaluate_every": Commented(every, "steps between evaluations of the validation loss"),
-        "evaluation_samples": Commented(samples, f"of {total} validation sequences"),
+        unit: Commented(count, "the length; `murmura plan` forecasts its time"),
     }
 
 

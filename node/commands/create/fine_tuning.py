@@ -27,7 +27,7 @@ FACT_PASSES: Final = 20
 BATCH: Final = 8
 STEPS_MIN: Final = 60
 _SHORT_RUN_SAMPLES: Final = 2000
-"""Shorter runs learn more with half the batch size. A pipeline needs all its microbatches."""
+"""Shorter runs learn more with half the batch size."""
 _ADAPTER_STEPS_MIN: Final = 120
 """In fewer steps an adapter learns little at any rate, so a shortened run gets a smaller batch."""
 _STEP_TOKENS: Final = 32_768
@@ -38,9 +38,13 @@ _MICROBATCHES_PER_HOST: Final = 16
 """Stages then idle for about a sixteenth of a step while the pipeline fills and drains."""
 _PIPELINE_STEPS_MIN: Final = 200
 """A larger batch never leaves a pipeline with fewer."""
+_MICROBATCHES_PER_HOST_MIN: Final = 2
+"""A short run trades idle stages for steps, but keeps them busy about two thirds of the time."""
 _LORA_RATE: Final = 2e-3
 _FULL_RATE: Final = 1e-4
-"""For 100 steps with 6 layers of width 768; benchmarks/README.md has the sweeps."""
+"""For `_RATE_STEPS` with 6 layers of width 768; benchmarks/README.md has the sweeps."""
+_RATE_STEPS: Final = 100
+_RATE_FACTOR_MAX: Final = 2.5
 
 
 def design(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Design:
@@ -92,6 +96,10 @@ def _work(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Work:
 def _usual_batch(choices: Choices, found: Findings, samples: float) -> int:
     if choices.stages:
         return BATCH if found.data.teach == "facts" else _pipeline_batch(choices, samples)
+    return _whole_model_batch(choices, found, samples)
+
+
+def _whole_model_batch(choices: Choices, found: Findings, samples: float) -> int:
     batch = BATCH // 2 if samples < _SHORT_RUN_SAMPLES else BATCH
     if found.data.teach == "facts":
         # Facts are short rows: a step on one or two takes almost as long as a step on four.
@@ -105,10 +113,12 @@ def _usual_batch(choices: Choices, found: Findings, samples: float) -> int:
 
 def _pipeline_batch(choices: Choices, samples: float) -> int:
     """Return the microbatches that keep all stages busy, as far as the run has steps to spare."""
+    hosts = choices.members or choices.stages
+    least = min(BATCH, max(_MICROBATCHES_PER_HOST_MIN * hosts, round(samples / STEPS_MIN)))
     if choices.stages == 1:
-        return BATCH
-    filling = _MICROBATCHES_PER_HOST * (choices.members or choices.stages)
-    return max(BATCH, int(min(filling, samples / _PIPELINE_STEPS_MIN, _BATCH_MAX)))
+        return least
+    filling = _MICROBATCHES_PER_HOST * hosts
+    return max(least, int(min(filling, samples / _PIPELINE_STEPS_MIN, _BATCH_MAX)))
 
 
 def _long_run_batch(samples: float, sequence_tokens: float) -> int:
@@ -122,10 +132,19 @@ def _optimizer(choices: Choices, found: Findings, model: HuggingFaceSpec, work: 
         # The rate grows with the square root of the batch, however long the run is.
         steps = min(steps, math.ceil(_LONG_RUN_STEPS * BATCH / work.batch))
     rate = _rate(model, steps, work.batch, found.data.teach) if found.has_weights else 1e-3
+    if choices.stages and found.has_weights and found.data.teach != "facts":
+        rate *= _few_steps_factor(choices, found, work)
     return {
         "lr": choices.lr or two_digits(rate),
         "weight_decay": 0.01 if found.has_weights else 0.1,
     }
+
+
+def _few_steps_factor(choices: Choices, found: Findings, work: Work) -> float:
+    """A short pipeline takes fewer steps than a whole model would, so each must go further."""
+    samples = work.steps * work.batch
+    usual_steps = min(_RATE_STEPS, samples / _whole_model_batch(choices, found, samples))
+    return min(_RATE_FACTOR_MAX, math.sqrt(max(1.0, usual_steps / work.steps)))
 
 
 def _rate(model: HuggingFaceSpec, steps: int, batch: int, teach: Goal) -> float:
@@ -134,7 +153,7 @@ def _rate(model: HuggingFaceSpec, steps: int, batch: int, teach: Goal) -> float:
         # A longer run has more facts, not more passes, and a larger batch gives each less weight.
         by_run = math.sqrt(min(batch, BATCH) / (BATCH // 2))
     else:
-        by_run = max(0.25, min(1.0, math.sqrt(100 / steps)))
+        by_run = max(0.25, min(1.0, math.sqrt(_RATE_STEPS / steps)))
     by_depth = min(1.0, math.sqrt(6 / model.layers))
     return (
         (_LORA_RATE * by_depth if model.lora else _FULL_RATE) * min(1.0, 768 / model.width) * by_run

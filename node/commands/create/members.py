@@ -13,10 +13,9 @@ from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.findings import Findings
 from murmura.node.commands.create.length import AUTOMATIC
 from murmura.node.modes import info_of
-from murmura.node.stored.forecast.plan import estimate, scaling_of
+from murmura.node.stored.forecast.plan import scaling_of
 from murmura.protocols.recipes import PASSES_MAX
 from murmura.protocols.run import RunSpec
-from murmura.protocols.shown import duration
 from murmura.swarm.planning.estimates import MemberSpeed, Scaling
 from murmura.swarm.planning.tables import Commented
 
@@ -66,12 +65,10 @@ def efficiency_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterat
     if round(forecast.speedup, 1) <= 1:
         yield f"Members: {group} would be no faster than one; see `murmura plan`"
         return
-    with_overhead = replace(hardware, compute=choices.compute(found.cores))
-    seconds = estimate(run, with_overhead, members).seconds
     waiting = members - forecast.active_nodes
     yield (
-        f"Members: {group} would take about {duration(seconds)}. One would need {forecast.speedup:.1f} times"
-        f" as long for the same loss. A token teaches them about"
+        f"Members: {group} would reach the same loss {forecast.speedup:.1f} times"
+        f" as fast as one. A token teaches them about"
         f" {_efficiency(forecast, hardware.speed(run)):.0%} of what it teaches one machine"
         + (f". The group is full, so {waiting} would wait for a seat" if waiting else "")
     )

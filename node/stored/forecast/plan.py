@@ -8,6 +8,7 @@ from typing import Final
 
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.hardware import Hardware
+from murmura.node.stored.forecast.job import job_seconds
 from murmura.node.stored.forecast.memory import (
     Memory,
     forecasts,
@@ -34,7 +35,7 @@ class Plan:
     times_one_machine: float
     """The speedup over a single machine with the whole model."""
     seconds: float
-    """The time to complete the run."""
+    """The time of the run's steps."""
     memory_bytes: int
     """Per machine."""
     sent_bytes_per_day: float
@@ -49,6 +50,8 @@ class Plan:
     """As in `StepTime`. Both are None if the mode does not forecast them."""
     speedup: float | None = None
     """Over one machine's time to the same loss; None if only the throughput is forecast."""
+    job_seconds: float = 0.0
+    """`seconds` with the start, the validation and the end."""
 
     @property
     def gain(self) -> float:
@@ -103,6 +106,7 @@ def plan_for(
         utilization=step.utilization if step else None,
         limit=step.limit if step else None,
         speedup=speedup,
+        job_seconds=job_seconds(run, found.seconds, nodes),
     )
 
 

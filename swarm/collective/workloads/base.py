@@ -90,6 +90,8 @@ class Workload(ABC):
         """Tell whether a multiple of `evaluate_every` has been reached, or jumped over."""
         every = self._run.training.evaluate_every
         step = self._replica.learner.trained
+        if step >= self._run.training.steps and self._run.evaluates_result:
+            return False  # the last round follows, and its model is evaluated
         due = bool(every) and step // every > self._evaluated_at // every
         if due:
             self._evaluated_at = step

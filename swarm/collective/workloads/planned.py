@@ -223,10 +223,12 @@ class PlannedWorkload(Workload):
     def _evaluates_between(self, before: Plan, plan: Plan) -> bool:
         """A group evaluates after the same round, so that its members do not wait for each other.
 
-        It does so when it has grown, and at an interval that keeps the cost in proportion.
+        It does so at an interval that keeps the cost in proportion, and when it has grown, unless
+        the members are still gathering at the start of the run.
         """
-        interval = self._run.training.evaluate_every * self._budget.batch * len(plan.shares)
-        has_grown = 0 < len(before.shares) < len(plan.shares)
+        per_member = self._run.training.evaluate_every * self._budget.batch
+        interval = per_member * len(plan.shares)
+        has_grown = 0 < len(before.shares) < len(plan.shares) and plan.done >= per_member
         return bool(interval) and (has_grown or plan.done // interval > before.done // interval)
 
     def is_evaluation_due(self) -> bool:

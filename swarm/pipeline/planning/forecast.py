@@ -43,6 +43,7 @@ def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
     activations = footprint.Activations.of(model, cut)
     tokens = run.training.batch * run.sample_tokens_max
     microbatch = tokens // pipeline_of(run).microbatches
+    most = activations.size(microbatch if cut.is_last else tokens, footprint.Savings())
     return Forecast(
         "a stage",
         parameters_of(model, cut),
@@ -51,9 +52,7 @@ def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
         # The optimizer step stays on the host.
         host_bytes=max(weights + footprint.loading_bytes(model), host + 2 * vector),
         activation_bytes_min=activations.size_within(microbatch, 0),
-        activation_bytes_max=activations.size(
-            microbatch if cut.is_last else tokens, footprint.Savings()
-        ),
+        activation_bytes_max=most + footprint.widened_bytes(model, cut),
         trainer_bytes=_retained_bytes(run),
     )
 

@@ -70,6 +70,8 @@ def open_stage(run: RunSpec, stage: int, device: str, spare_bytes: int = 0) -> H
     hosted = HostedStage(run, stage, find_device(device))
     hosted.kept.spare_bytes = hosted.module.activation_budget = spare_bytes // 2
     hosted.lift_limits()
+    hosted.module.fuse()
+    hosted.module.use_spare_memory(spare_bytes)
     return hosted
 
 

@@ -76,7 +76,7 @@ from murmura.swarm.planning.tables import MEMBERS_MAX
     "--hours",
     type=FiniteRange(0.0, 1e5, min_open=True),
     metavar="N",
-    help="Length of the run as the estimated time on this machine's CPU, or at --tflops. More nodes finish sooner."
+    help="Length of the run as its time on a modest CPU with this machine's cores, or at --tflops. More nodes finish sooner."
     " A pipeline's time includes its transfers.",
 )
 @click.option(

@@ -27,6 +27,7 @@ from murmura.node.modes import info_of
 from murmura.node.stored.forecast.comparison import Planned, best_plan, plans
 from murmura.node.stored.forecast.equivalents import caveats
 from murmura.node.stored.forecast.hardware import FlopRate, SampleRate, expected_members
+from murmura.node.stored.forecast.job import job_seconds
 from murmura.node.stored.forecast.memory import Memory
 from murmura.protocols.run.traits import Feature, traits_of
 from murmura.protocols.shown import counted, duration, shown
@@ -212,7 +213,7 @@ def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterato
         speedup = "?" if row.speedup is None else f"{row.speedup:.1f}x"
         yield (
             f"{row.mode:<12}{row.samples_per_second:>12,.1f}{row.times_one_machine:>10.1f}x{speedup:>9}"
-            f"{duration(row.seconds):>16} {memory:>10}{row.sent_bytes_per_day / 1e9:>10,.1f} GB"
+            f"{duration(row.job_seconds):>16} {memory:>10}{row.sent_bytes_per_day / 1e9:>10,.1f} GB"
         )
     yield "Speedup is relative to one machine's time to the same loss."
     yield "Memory is a node's peak, host and GPU together. With less free memory, it uses less."
@@ -238,7 +239,7 @@ def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterato
     yield from (f"Not compared with the mode {reason}" for reason in planned.impossible)
     yield from _recommendation(planned, run)
     if planned.scaling:
-        yield from _scaling_lines(planned)
+        yield from _scaling_lines(planned, run)
 
 
 def _recommendation(planned: Planned, run: RunSpec) -> Iterator[str]:
@@ -261,7 +262,7 @@ def _recommendation(planned: Planned, run: RunSpec) -> Iterator[str]:
         yield f"One machine alone would be faster than {' and '.join(slower)}, if it can hold the model."
 
 
-def _scaling_lines(planned: Planned) -> Iterator[str]:
+def _scaling_lines(planned: Planned, run: RunSpec) -> Iterator[str]:
     yield ""
     yield "The machines of this run share its tokens, and more machines end at a higher loss."
     yield "Speedup includes that cost."
@@ -271,10 +272,11 @@ def _scaling_lines(planned: Planned) -> Iterator[str]:
     )
     for row in planned.scaling:
         idle = row.nodes - row.active_nodes
+        total_s = job_seconds(run, row.seconds, row.active_nodes)
         join = "-" if row.join_seconds is None else duration(row.join_seconds)
         yield (
             f"{row.nodes:<12}{row.samples_per_second:>12,.1f}{row.speedup:>10.1f}x"
-            f"{duration(row.seconds):>16}{row.round_seconds:>9.1f} s{row.local_batch:>13}"
+            f"{duration(total_s):>16}{row.round_seconds:>9.1f} s{row.local_batch:>13}"
             f"{row.utilization:>10.0%}{join:>14}"
         ) + (f"  ({idle} unused)" if idle else "")
     if (host_s := planned.scaling[0].host_seconds) >= 0.1:

@@ -1,0 +1,1 @@
+"""Whole jobs by the clock of their user."""

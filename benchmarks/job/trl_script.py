@@ -1,0 +1,51 @@
+"""What a user would write instead of `murmura run`: one pass, validated before and after.
+
+Arguments: the model, a JSON file with the examples and settings, and the directory for the adapters.
+It imports nothing of Murmura, whose start would count against it.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+
+import torch
+from datasets import Dataset
+from peft import LoraConfig
+from trl import SFTConfig, SFTTrainer
+
+
+def main(model: str, job_file: str, output: str) -> None:
+    job = json.loads(Path(job_file).read_text())
+    torch.set_num_threads(1)
+    # On a CPU, padded batches, bfloat16 and checkpointing are all slower.
+    config = SFTConfig(
+        output_dir=output,
+        model_init_kwargs={"dtype": torch.float32},
+        use_cpu=True,
+        bf16=False,
+        activation_checkpointing=False,
+        num_train_epochs=1,
+        per_device_train_batch_size=1,
+        per_device_eval_batch_size=1,
+        eval_strategy="epoch",
+        eval_on_start=True,
+        save_strategy="no",
+        report_to="none",
+        disable_tqdm=True,
+        **job["settings"],
+    )
+    trainer = SFTTrainer(
+        model,
+        args=config,
+        train_dataset=Dataset.from_list(job["training"]),
+        eval_dataset=Dataset.from_list(job["validation"]),
+        peft_config=LoraConfig(target_modules="all-linear", task_type="CAUSAL_LM", **job["lora"]),
+    )
+    trainer.train()
+    trainer.save_model()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,37 @@
+"""A quick measurement of this CPU's speed, without torch. `murmura plan` times the model itself."""
+
+from __future__ import annotations
+
+import functools
+import timeit
+from typing import Final
+
+import numpy as np
+
+from murmura.node.stored.forecast.hardware import FlopRate
+
+_SIDE: Final = 64
+"""Products of this size stay on one thread."""
+_MATRICES: Final = 8
+_CALLS: Final = 32
+_TRIALS: Final = 9
+_HALF_SPEED_WIDTH: Final = 250
+"""A model of this width trains at half the speed of its matrix products. Wider ones come closer."""
+_SERIAL_SHARE: Final = 0.1
+"""The part of a step that further threads are assumed not to shorten."""
+
+
+def measured_cpu(threads: int, width: int) -> FlopRate:
+    """Return the speed at which this many threads train a transformer of this width."""
+    speedup = 1 / (_SERIAL_SHARE + (1 - _SERIAL_SHARE) / threads)
+    flops = core_flops() * speedup * width / (width + _HALF_SPEED_WIDTH)
+    return FlopRate((flops,), "CPUs like this one", has_overhead=True)
+
+
+@functools.cache
+def core_flops() -> float:
+    """Return one core's FLOP/s in float32 matrix products. Takes some hundredths of a second."""
+    left, right, product = np.ones((3, _MATRICES, _SIDE, _SIDE), np.float32)
+    multiply = functools.partial(np.matmul, left, right, out=product)
+    seconds = min(timeit.repeat(multiply, number=_CALLS, repeat=_TRIALS))
+    return _CALLS * _MATRICES * 2 * _SIDE**3 / seconds

@@ -1,0 +1,59 @@
+"""The time of a whole job: its start, its training, watching it, and its end. Pure arithmetic."""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from murmura.node.modes import info_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.planning import watching
+from murmura.swarm.planning.sample_cost import mean_tokens, token_flops, work_tokens
+
+_PROGRAM_S: Final = 8.0
+"""Creating the run, starting a node with torch, exporting and exiting."""
+_LIBRARIES_S: Final = 12.0
+"""What the Hugging Face libraries add to that."""
+_PARAMETERS_PER_S: Final = 1e8
+"""Hashing and loading a model that is on the disk already."""
+_GROUP_S: Final = 8.0
+"""Members find each other, and agree on the end."""
+
+
+def job_seconds(run: RunSpec, training_s: float, nodes: int = 1) -> float:
+    """Return the time from `murmura new` to the exit, without downloads, given that of the steps."""
+    return _fixed_seconds(run, nodes) + training_s + watching_seconds(run, training_s, nodes)
+
+
+def watching_seconds(run: RunSpec, training_s: float, nodes: int = 1) -> float:
+    """Return the time of validation, samples and the final score."""
+    share = _validation_share(run, nodes)
+    if run.data.is_text and run.training.evaluate_every:
+        share += watching.SAMPLE_SHARE
+    score_s = min(watching.score_share(run) * training_s, 2 * watching.SCORE_PART_S_MAX)
+    return share * training_s + (score_s if run.has_conversations else 0.0)
+
+
+def _fixed_seconds(run: RunSpec, nodes: int) -> float:
+    seconds = _PROGRAM_S + (_GROUP_S if nodes > 1 else 0.0)
+    if run.model.directory and (model := run.model.transformer):
+        parts = max(1, info_of(run.mode).stages(run))
+        seconds += _LIBRARIES_S + model.parameters / parts / _PARAMETERS_PER_S
+    return seconds
+
+
+def _validation_share(run: RunSpec, nodes: int) -> float:
+    """Return validation's computation relative to that of training; 0 if it is unknown."""
+    model = run.model.transformer
+    if model is None or not run.validates:
+        return 0.0
+    training = run.training
+    info = info_of(run.mode)
+    staged = bool(info.stages(run))
+    steps = max(1, training.steps - run.first_step)
+    members = nodes if staged or info.shares_work(run) else 1
+    count = 1 + math.ceil(steps / training.evaluate_every)
+    count += watching.repeated_evaluations(members, staged=staged)
+    validated = count * training.evaluation_samples * mean_tokens(run)
+    trained = steps * training.batch * work_tokens(run, staged=staged)
+    return validated * 2 * model.active_parameters / (trained * token_flops(model))
