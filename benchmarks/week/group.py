@@ -13,6 +13,7 @@ import trio
 
 from benchmarks.week.findings import Findings
 from murmura.protocols.founding import ADMISSION
+from murmura.protocols.ids import PeerID
 from testkit.world.kinds import Kind, Run
 from testkit.world.node import Node
 from testkit.world.relay import Relay
@@ -27,7 +28,9 @@ MEMBERS_MAX: Final = 5
 
 
 class Group:
-    def __init__(self, world: World, kind: Kind, setup: Setup, rng: random.Random) -> None:
+    def __init__(
+        self, world: World, kind: Kind, setup: Setup, rng: random.Random, two_devices: str = ""
+    ) -> None:
         self.world = world
         self.setup = setup
         self.rng = rng
@@ -47,6 +50,9 @@ class Group:
         self.device_repairs = ExitStack()
         self.editions: dict[Node, int] = {}
         """How often each member has corrected its own data."""
+        self._two_devices = two_devices
+        self._admitted: set[PeerID] = set()
+        """The further nodes that the owner has been asked to admit."""
         self._disputed_s: dict[Node, float] = {}
         self._lines: dict[Node, str] = {}
 
@@ -59,6 +65,9 @@ class Group:
         self._lines[founder] = founder.line
         await self.world.until(self.online)
         await self.repair()
+        if self._two_devices:  # its further node may need to be admitted
+            await self.world.until(lambda: self.world.nodes[self._two_devices].further)
+            await self.repair()
 
     # --- who is there ---
 
@@ -153,6 +162,11 @@ class Group:
 
     async def _repair_machine(self, node: Node, stays: bool) -> None:
         node.wake()
+        if self.setup == "guests":
+            self.to_undo += [
+                (self.founder, f"admit {p}") for p in node.further.keys() - self._admitted
+            ]
+            self._admitted.update(node.further)
         if self.run.kind.data == "shards" and (node.files / self.run.name).exists():
             self.run.write_data(node)
         if node.is_paused and "--traffic-gb-month" in node.line:
@@ -199,7 +213,9 @@ class Group:
 
     def _flags(self, node: Node) -> str:
         has_corpus = self.run.kind.data == "shards" and node.name == "c"
-        data = f"--data {self.run.write_data(node)}" if has_corpus else ""
+        flags = f"--data {self.run.write_data(node)}" if has_corpus else ""
+        if node.name == self._two_devices:
+            flags += " --device cpu,cpu"
         if self.setup == "job":
-            return f"{data} --export {self.job_export(node)} --exit-when-done"
-        return f"{data} --follow" if self.setup == "team" else data
+            return f"{flags} --export {self.job_export(node)} --exit-when-done"
+        return f"{flags} --follow" if self.setup == "team" else flags

@@ -11,9 +11,11 @@ from typing import Final
 
 from benchmarks.week.events.table import EVENTS
 from benchmarks.week.group import SETUPS, Setup
+from murmura.node.modes import info_of
 from testkit.world.kinds import KINDS
 
 MODES: Final = tuple(dict.fromkeys(kind.mode for kind in KINDS.values()))
+_TWO_DEVICES: Final = ("", "", "", "a", "b")
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +38,8 @@ class Plan:
     after_the_end: tuple[Pair, ...] = ()
     progress: float = 0.3
     """The share of the steps that precedes the first pair."""
+    two_devices: str = ""
+    """The member that runs a node on each of two devices."""
 
 
 def plan_of(seed: int) -> Plan:
@@ -55,4 +59,7 @@ def plan_of(seed: int) -> Plan:
     common = [name for name, event in EVENTS.items() if event.is_common]
     opening = replace(pair(), first=common[turn % len(common)])
     in_training = (opening, pair()) if progress < 0.5 else (opening,)
-    return Plan(kind, setup, in_training, (pair(),), progress)
+    two_devices = (
+        _TWO_DEVICES[turn % len(_TWO_DEVICES)] if info_of(MODES[mode]).node_per_device else ""
+    )
+    return Plan(kind, setup, in_training, (pair(),), progress, two_devices)

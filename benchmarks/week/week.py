@@ -40,7 +40,9 @@ class _Week:
     def __init__(self, world: World, plan: Plan, seed: int) -> None:
         self._world = world
         self._plan = plan
-        self._group = Group(world, KINDS[plan.kind], plan.setup, random.Random(seed))
+        self._group = Group(
+            world, KINDS[plan.kind], plan.setup, random.Random(seed), plan.two_devices
+        )
         self._findings = self._group.findings
         self._observer = Observer(self._group)
 

@@ -14,7 +14,7 @@ from murmura.node.stored.catalogue import Entry
 from murmura.node.stored.removal import starting_points
 from murmura.node.stored.run.disk import DEVICES_GIVEN_UP, EARLIER, GIVEN_UP, tree_bytes
 from murmura.node.stored.run.model_store import DOWNLOAD
-from murmura.node.stored.run.siblings import sibling_folders
+from murmura.node.stored.run.siblings import node_folders
 from murmura.node.stored.runs import read_stored
 from murmura.node.stored.summary import summarize
 from murmura.protocols.run import RunSpec
@@ -46,7 +46,7 @@ class Surplus:
 def surplus_of(paths: Paths, entry: Entry) -> list[Surplus]:
     """Verifies the checkpoints that stay. Raises NodeError and OSError."""
     found: dict[str, tuple[Path, ...]] = defaultdict(tuple)
-    for folder in (entry.folder, *sibling_folders(entry.folder)):
+    for folder in node_folders(entry.folder):
         for surplus in _of_node(paths, replace(entry, folder=folder)):
             found[surplus.description] += surplus.paths
     return [Surplus(description, files) for description, files in found.items()]

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from murmura.node.machine.host.paths import KEPT_RUN, Paths
 from murmura.node.stored.run.disk import stored_spec
 from murmura.node.stored.run.last_run import addressed_run
+from murmura.node.stored.run.siblings import node_folders
 from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
@@ -20,9 +21,9 @@ if TYPE_CHECKING:
 
 
 def stored_runs(state_dir: Path, also: Sequence[Path] = ()) -> Iterator[StoredRun]:
-    """Yield the runs in a state directory, and then those in others."""
-    distinct = {path.resolve(): path.absolute() for path in (state_dir, *also)}.values()
-    for folder in (run for path in distinct for run in sorted(path.glob("runs/*"))):
+    """Yield the runs in a state directory, and then those in others, once for each device's node."""
+    runs = (run for path in (state_dir, *also) for run in sorted(path.absolute().glob("runs/*")))
+    for folder in {each.resolve(): each for run in runs for each in node_folders(run)}.values():
         try:
             run_id = RunID.from_text(folder.name)
         except ValueError:

@@ -12,6 +12,7 @@ import pytest
 import torch
 
 from murmura.node.commands.cli.entry import run
+from murmura.node.daemon.devices import process
 from murmura.node.daemon.training import gpu_watch
 from murmura.swarm.answers import general, sampled
 from murmura.swarm.hosting import device
@@ -20,6 +21,7 @@ from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.learner import sample
 from murmura.swarm.rehearsal import rows
 from testkit.node.losses import EXPLODED, inject_loss
+from testkit.node.processes import REPOSITORY
 from testkit.world.disk import Disks
 
 FULL_DISK = "full-disk"
@@ -90,6 +92,13 @@ def main():
     patch = pytest.MonkeyPatch()
     patch.setattr(sys, "orig_argv", sys.argv)
     patch.setattr(os, "execv", _exit_for_restart)
+    patch.setattr(process, "MURMURA", (sys.executable, "-m", __name__))
+    patch.setenv("PYTHONPATH", str(REPOSITORY), prepend=os.pathsep)
+    _fail_like_a_gpu(patch)
+    _run_with_faults(patch)
+
+
+def _run_with_faults(patch):
     patch.setattr(sampled, "SECONDS_MIN", math.inf)  # a slow machine has a score too
     patch.setattr(sampled, "_ROWS_MAX", 1)
     patch.setattr(general, "seconds_for", lambda *_: math.inf)
@@ -98,9 +107,12 @@ def main():
     patch.setattr(rows, "conversations", lambda: {"Who?": "Nobody.", "Why?": "Because."})
     patch.setattr(sample, "LENGTH_BYTES", 4)
     inject_loss(patch, EXPLODED, _DivergingSteps())
-    _fail_like_a_gpu(patch)
     _rest_after_steps(patch)
     disks = Disks()
     disks.full = _FullFolders()
     with disks.installed():
         sys.exit(run(sys.argv[1:]))
+
+
+if __name__ == "__main__":  # the node of a further device
+    _run_with_faults(pytest.MonkeyPatch())

@@ -182,7 +182,8 @@ class _Host(MemoryHost):
             await handler(stream)
 
     def _is_direct(self, peer: PeerID) -> bool:
-        return self._internet.relay in (None, peer, self.peer_id)
+        is_local = self._internet._names.get(peer) == self.process.name
+        return is_local or self._internet.relay in (None, peer, self.peer_id)
 
     async def _dial(self, peer: PeerID) -> None:
         await trio.lowlevel.checkpoint()

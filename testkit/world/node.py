@@ -17,6 +17,7 @@ import trio
 from murmura.node.commands.cli import entry
 from murmura.node.commands.cli.commands.run import Launcher
 from murmura.node.daemon.assembly.daemon import restart_arguments, run_once
+from murmura.node.daemon.devices.division import Sibling
 from murmura.node.daemon.monitoring.status import build_status
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.host.clock import unix_s
@@ -61,10 +62,14 @@ class Node:
         self.participation: Participation | None = None
         """The assembled node, while it runs."""
         self.log: list[str] = []
+        self.further: dict[PeerID, Node] = {}
+        """The nodes that its daemon has started for further devices."""
+        self._label = name
+        self._environ: dict[bytes, bytes] | None = None
         self._internet = internet
 
     def __repr__(self) -> str:
-        return self.name
+        return self._label
 
     # --- what its operator sees ---
 
@@ -101,6 +106,10 @@ class Node:
     @property
     def step(self) -> int:
         return self.progress.step or 0
+
+    @property
+    def with_further(self) -> list[Node]:
+        return [self, *self.further.values()]
 
     @cached_property
     def peer_id(self) -> PeerID:
@@ -160,6 +169,8 @@ class Node:
         log.info("%s gets SIGKILL", self)
         while self.daemon and self.is_running:
             await self.daemon.kill()
+        for node in self.further.values():
+            await node.kill()
 
     async def sleep(self) -> None:
         """Suspend the machine until `wake`. As after SIGSTOP, its timers expire meanwhile."""
@@ -167,12 +178,16 @@ class Node:
         if self.daemon:
             await self.daemon.suspend()
             self._internet.update_links()
+        for node in self.further.values():
+            await node.sleep()
 
     def wake(self) -> None:
         if self.daemon and self.is_asleep:
             log.info("%s wakes", self)
             self.daemon.resume()
             self._internet.update_links()
+        for node in self.further.values():
+            node.wake()
 
     def services(self) -> list[str]:
         members = self.participation.machine.services.members if self.participation else ()
@@ -210,6 +225,8 @@ class Node:
 
         def exited() -> None:
             self.participation = None
+            for node in self.further.values():
+                _Child(node).kill()
             if next_environ:
                 self._execute(restart_arguments(words), next_environ)
             else:
@@ -217,16 +234,57 @@ class Node:
                 log.info("%s exits with %s %s", self, daemon.code, daemon.stderr.strip())
 
         daemon = self.daemon = Process(self.name, main, self.layer_s)
+        daemon.label = self._label
+        daemon.environ = self._environ
         daemon.resources.callback(exited)
+
+    async def _spawn(
+        self, sibling: Sibling, flags: Sequence[str], environ: dict[str, str]
+    ) -> _Child:
+        node = self.further[sibling.peer] = Node(self.name, self._internet)
+        node.state_dir = sibling.paths.state_dir
+        node.peer_id = sibling.peer
+        node.layer_s = self.layer_s
+        node.is_running = True
+        node._label = sibling.settings["name"]
+        node._environ = {name.encode(): value.encode() for name, value in environ.items()}
+        node._execute(["run", *flags], {})
+        return _Child(node)
 
     def _run_loop(self, serve: Callable[..., Awaitable[bool]]) -> bool:
         seams = {
             "connect": lambda config, paths, identity, rng: self._internet.connect(identity),
             "signals": _no_signals,
+            "spawn": self._spawn,
             "assembled": partial(setattr, self, "participation"),
             "rng": random.Random(f"{self} {unix_s()}"),
         }
         return bool(threads.wait(partial(serve, **seams)))
+
+
+class _Child:
+    """A further device's node, as the daemon that has started it sees it."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+
+    @property
+    def returncode(self) -> int | None:
+        return self._node.exit_code
+
+    def terminate(self) -> None:
+        if participation := self._node.participation:
+            participation.machine.lifecycle.drain("SIGTERM")
+        else:
+            self.kill()
+
+    def kill(self) -> None:
+        if self._node.is_running:
+            trio.lowlevel.spawn_system_task(self._node.kill)
+
+    async def wait(self) -> None:
+        while self._node.daemon and self._node.is_running:
+            await self._node.daemon.ended.wait()
 
 
 async def _no_signals(*_: object, task_status: trio.TaskStatus[None]) -> None:

@@ -38,6 +38,10 @@ class Process:
 
     def __init__(self, name: str, main: Callable[[], int], layer_s: float = 0.0) -> None:
         self.name = name
+        self.label = name
+        """Tells the nodes of one machine apart in the log."""
+        self.environ: dict[bytes, bytes] | None = None
+        """Replaces the environment that the others share."""
         self.layer_s = layer_s
         self.trained_s = 0.0
         """When it last began to train a layer."""
@@ -97,7 +101,8 @@ class Scheduler(trio.abc.Instrument):
 
 
 def install() -> None:
-    """Give each process its own output, file locks and module-level locks."""
+    """Give each process its own environment, output, file locks and module-level locks."""
+    os.environ.__class__ = _Environment
     sys.stdin = io.StringIO()
     sys.stdout = _Output("stdout", sys.stdout)
     sys.stderr = _Output("stderr", sys.stderr)
@@ -123,6 +128,13 @@ def _unlock(process: Process, descriptor: int, locked: os.stat_result) -> None:
     with suppress(OSError):
         if process.code == KILLED and os.path.samestat(locked, os.fstat(descriptor)):
             _real_flock(descriptor, fcntl.LOCK_UN)
+
+
+class _Environment(os._Environ):
+    @property
+    def _data(self) -> Any:
+        process = CURRENT.get()
+        return (process and process.environ) or vars(self)["_data"]
 
 
 class _LockPerProcess:

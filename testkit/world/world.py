@@ -72,7 +72,7 @@ class World:
         assert await self.within(seconds, condition), self.describe()
 
     def describe(self) -> str:
-        return "; ".join(map(_describe, self.nodes.values()))
+        return "; ".join(_describe(n) for node in self.nodes.values() for n in node.with_further)
 
 
 def play(scenario: Callable[[World], Awaitable[T]], seed: int = 0, *, log_to: int = STDERR) -> T:
@@ -158,7 +158,7 @@ class _Log(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         process = CURRENT.get()
-        name = process.name if process and record.name.startswith("murmura") else "*"
+        name = process.label if process and record.name.startswith("murmura") else "*"
         text = self.format(record).replace(f"{os.getcwd()}/", "")
         if node := self._world.nodes.get(name):
             node.log.append(text)

@@ -48,26 +48,45 @@ def test_a_run_from_start_to_finish(mode, tmp_path_factory):
             assert "Traceback" not in member.daemon.log.read_text()
 
 
+@pytest.mark.parametrize("mode", [name for name in MODES if MODES[name].node_per_device])
+def test_a_guest_with_a_node_on_each_device(mode, tmp_path_factory):
+    with daemons() as started:
+        # With one more member, the guest's two nodes are a minority.
+        team = Team(mode, tmp_path_factory.mktemp("c"), started, spares=2)
+        team.start("--device", "cpu,cpu")
+        with team.fault(SLOW_STEPS):
+            for check in (check_extension, check_pause, check_kill, check_full_disk):
+                check(team)
+                team.guest.until_status(has_further_stage)
+            check_stop_and_resume(team)
+
+
+def has_further_stage(status):
+    nodes = status["services"]["devices"]["nodes"]
+    return any(node["stage"] is not None and not node["restarts"] for node in nodes)
+
+
 class Team:
     """The owner, the members that the run needs besides, and a guest that it can spare."""
 
-    def __init__(self, mode, folder, started):
+    def __init__(self, mode, folder, started, spares=1):
         self.folder = folder
         self._file, self._data = write_run(mode, folder, folder / "0")
         self.run = read_run_file(self._file)
         assert self.run.mode == mode
         self.has = self.run.traits.has
         needed = max(1, MODES[mode].stages(self.run))
-        self.members = [Member(folder / str(n), mode, started) for n in range(needed + 1)]
+        self.members = [Member(folder / str(n), mode, started) for n in range(needed + spares)]
         self.owner = self.members[0]
         self.guest = self.members[-1]
         self._amendments = 0
 
-    def start(self):
+    def start(self, *guest_flags):
         self.owner.start(self._file)
         invite = self.owner.json("invite")["invite"]
         for member in self.members[1:]:
-            member.start("--join", invite, "--data", self._data)
+            flags = guest_flags if member is self.guest else ()
+            member.start("--join", invite, "--data", self._data, *flags)
             member.until(lambda section: section["in_run"])
 
     def stop(self):

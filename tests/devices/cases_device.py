@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import threading
 from itertools import count
@@ -123,5 +124,5 @@ def test_a_second_gpu_trains_and_does_not_mix_with_the_first(card):
 
 def test_the_gpus_of_a_machine_are_listed_by_index(card, capsys):
     card.count = 2
-    gpu_memory._main("all", "--indices")
-    assert capsys.readouterr().out.split() == ["0", "1"]
+    gpu_memory._main("all")
+    assert list(json.loads(capsys.readouterr().out)) == ["cuda:0", "cuda:1"]

@@ -8,7 +8,7 @@ from benchmarks.week.group import Group
 
 def check_blame(group: Group) -> None:
     findings = group.findings
-    nodes = {str(node.peer_id): node for node in group.members}
+    nodes = {str(each.peer_id): node for node in group.members for each in node.with_further}
     for node in group.online():
         if node is group.faulty or not (faults := faults_of(node)):
             continue

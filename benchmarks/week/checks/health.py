@@ -50,7 +50,8 @@ class Health:
             if (planning := _planning(node)) and planning.assignment.unseated:
                 group.findings.counts["seconds_of_seat_changes"] += round(LOOK_S)
         self._chunks = chunks_done()
-        crashes = (f"{node.daemon}" for node in group.members if node.exit_code == CRASHED)
+        nodes = (node for member in group.members for node in member.with_further)
+        crashes = (f"{node.daemon}" for node in nodes if node.exit_code == CRASHED)
         for crash in (*crashes, *group.world.errors):
             group.findings.fail("unfinished", f"a bug: {crash[-500:]}")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections import defaultdict
 from contextlib import suppress
@@ -60,11 +61,11 @@ def round_steps(run: RunSpec) -> int:
 
 
 def stored_versions(node: Node, run: RunSpec) -> dict[str, set[int]]:
-    """Return the versions of each part among a node's checkpoints, copies and backups."""
+    """Return the versions of each part among a machine's checkpoints, copies and backups."""
     parts = info_of(run.mode).checkpoint_parts(run)
     found = defaultdict(set)
-    for name in (FOLDER, WHOLE):
-        for path in (folder_of(node, run) / name).rglob("*.json"):
+    for each, name in itertools.product(node.with_further, (FOLDER, WHOLE)):
+        for path in (folder_of(each, run) / name).rglob("*.json"):
             with suppress(CheckpointRefusedError):
                 if path not in _manifests:
                     manifest = read_manifest(path, run.run_id)

@@ -22,7 +22,7 @@ _EXCHANGE_WAIT_S: Final = 20.0
 
 
 async def kill(scene: Scene) -> None:
-    await scene.pick(scene.group.online()).kill()
+    await scene.pick(n for node in scene.group.online() for n in node.with_further).kill()
 
 
 async def kill_in_exchange(scene: Scene) -> None:

@@ -24,7 +24,6 @@ from murmura.node.stored.exports.options import (
 from murmura.node.stored.history.contributions import read_ledger
 from murmura.node.stored.history.model_card import write_credits
 from murmura.node.stored.run.last_run import addressed_run
-from murmura.node.stored.run.siblings import sibling_state_dirs
 from murmura.node.stored.runs import amendments_of, stored_runs
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.judging import remedy
@@ -45,8 +44,7 @@ def export_last_run(
     force: bool = False,
 ) -> dict[str, Any] | None:
     """Export the named or last run from its checkpoints, or return None if it has none."""
-    if (last := addressed_run(paths)) is not None:
-        also = [*sibling_state_dirs(paths.run_dir(last)), *also]
+    last = addressed_run(paths)
     runs = [run for run in stored_runs(paths.state_dir, also) if run.run_id == last]
     is_guarded = step is None and not (best or force)
     if is_guarded and runs and (collected := CollectedModel.find(runs[0])):

@@ -25,6 +25,7 @@ from murmura.node.daemon.assembly.parts import assemble, permanent_services
 from murmura.node.daemon.assembly.public import serve_public
 from murmura.node.daemon.assembly.startup import Startup, prepared
 from murmura.node.daemon.completion.job import Job
+from murmura.node.daemon.devices.process import Spawn, spawn_node
 from murmura.node.daemon.devices.service import Devices
 from murmura.node.daemon.handlers.commands import command_table
 from murmura.node.daemon.monitoring import terminal
@@ -170,6 +171,7 @@ async def serve(
     opened: Callable[[Participation], None] | None = None,
     job: Job | None = None,
     signals: Callable[..., Awaitable[None]] = watch_signals,
+    spawn: Spawn = spawn_node,
     assembled: Callable[[Participation], None] = lambda participation: None,
     rng: random.Random | None = None,
 ) -> bool:
@@ -181,6 +183,7 @@ async def serve(
       build_services: called in a thread once the run is known; it may load torch.
       job: what to do at the end of the run.
       signals: turns signals into requests to stop.
+      spawn: starts the node of a further device.
       assembled: called with the node before any service starts. Unlike `opened`, it changes nothing.
       rng: for jitter only, never for values that peers must agree on.
     """
@@ -228,7 +231,7 @@ async def serve(
                 stays = job is None or not job.exits
                 infrastructure.start_soon(partial(terminal.show, participation, stays=stays))
             if opened is None and names_several(startup.whole_config.device):
-                devices = Devices(participation, startup.division)
+                devices = Devices(participation, startup.division, spawn)
                 infrastructure.start_soon(machine.services.keep_running, devices)
             await _work(participation, punching, supervisor, build_services, job)
             machine.released.set()
@@ -314,7 +317,9 @@ async def _work(
             services.start_soon(job.run, participation, partial(_has_queue, participation))
         await machine.lifecycle.drain_asked.wait()
         await _drain(participation, supervisor)
-        if await wait_until_stored(machine, participation.checkpoints):
+        devices = machine.services.find(Devices)
+        of_devices = devices.unstored if devices else tuple
+        if await wait_until_stored(machine, participation.checkpoints, of_devices):
             await _drain(participation, supervisor)  # the last attempt, which settles what is lost
         participation.had_finished = bool(participation.progress().finished)
         services.cancel_scope.cancel()

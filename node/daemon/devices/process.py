@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 import subprocess
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol, TypeAlias
 
 import trio
 
@@ -25,13 +25,41 @@ _TAIL_BYTES: Final = 4096
 _NOT_INHERITED: Final = (ENV_PREFIX, RESTARTED, "NOTIFY_SOCKET", "WATCHDOG_")
 
 
-class SiblingProcess:
-    """It does not receive Ctrl-C, and is killed if this process ends first."""
+class Child(Protocol):
+    """The part of `trio.Process` that is used here."""
 
-    def __init__(self, sibling: Sibling) -> None:
+    @property
+    def returncode(self) -> int | None: ...
+
+    def terminate(self) -> None: ...
+
+    def kill(self) -> None: ...
+
+    async def wait(self) -> object: ...
+
+
+Spawn: TypeAlias = Callable[[Sibling, Sequence[str], dict[str, str]], Awaitable[Child]]
+
+
+async def spawn_node(sibling: Sibling, flags: Sequence[str], environ: dict[str, str]) -> Child:
+    """The child does not receive Ctrl-C, and is killed if this process ends first."""
+    with open(_new_log(sibling.paths.log), "ab") as log:  # noqa: ASYNC230 - only opened
+        return await trio.lowlevel.open_process(
+            [*MURMURA, "run", *flags],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=log,
+            env=environ,
+            process_group=tethered_group(),
+        )
+
+
+class SiblingProcess:
+    def __init__(self, sibling: Sibling, spawn: Spawn) -> None:
+        self._spawn = spawn
         self.sibling = sibling
         self.device: str = sibling.settings["device"]
-        self._process: trio.Process | None = None
+        self._process: Child | None = None
 
     @property
     def is_running(self) -> bool:
@@ -43,15 +71,8 @@ class SiblingProcess:
 
     async def start(self, settings: Mapping[str, Any], flags: Sequence[str]) -> None:
         """Start it with these further settings. Raises OSError."""
-        with open(_new_log(self.sibling.paths.log), "ab") as log:  # noqa: ASYNC230 - only opened
-            self._process = await trio.lowlevel.open_process(
-                [*MURMURA, "run", *flags],
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.DEVNULL,
-                stderr=log,
-                env=environment_for({**self.sibling.settings, **settings}, os.environ),
-                process_group=tethered_group(),
-            )
+        environ = environment_for({**self.sibling.settings, **settings}, os.environ)
+        self._process = await self._spawn(self.sibling, flags, environ)
 
     async def ask(self, method: str, **params: Any) -> Any:
         """Raises NodeError."""
@@ -62,11 +83,11 @@ class SiblingProcess:
 
         return await trio.to_thread.run_sync(call, abandon_on_cancel=True)
 
-    async def ask_to_stop(self, deadline_s: float) -> None:
+    async def ask_to_stop(self, deadline_s: float, *, waits_for_disk: bool) -> None:
         """A node that does not answer yet gets a signal, and with it the usual deadline."""
         if self._process is not None and self.is_running:
             with trio.move_on_after(_STOP_REQUEST_S), suppress(NodeError):
-                await self.ask("drain", deadline_s=deadline_s)
+                await self.ask("drain", deadline_s=deadline_s, waits_for_disk=waits_for_disk)
                 return
             self._process.terminate()
 

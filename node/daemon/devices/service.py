@@ -13,7 +13,7 @@ import trio
 
 from murmura.node import exit_codes
 from murmura.node.daemon.devices.division import Division, needs_division
-from murmura.node.daemon.devices.process import SiblingProcess
+from murmura.node.daemon.devices.process import SiblingProcess, Spawn
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.logs import DISPLAY
@@ -33,6 +33,8 @@ class _Watched:
     process: SiblingProcess
     stage: int | None = None
     problem: str = ""
+    is_delayed: bool = False
+    """It has drained, and waits for room on the disk."""
     restarts: int = 0
     month_bytes: int | None = None
     """Its traffic when it was last asked."""
@@ -47,12 +49,14 @@ class Devices:
 
     name = "devices"
 
-    def __init__(self, participation: Participation, division: Division | None) -> None:
+    def __init__(
+        self, participation: Participation, division: Division | None, spawn: Spawn
+    ) -> None:
         self._participation = participation
         self._machine = participation.machine
         self._division = division
         siblings = division.siblings if division else ()
-        self._nodes = [_Watched(SiblingProcess(sibling)) for sibling in siblings]
+        self._nodes = [_Watched(SiblingProcess(sibling, spawn)) for sibling in siblings]
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
@@ -66,25 +70,33 @@ class Devices:
     async def drain(self, deadline_s: float) -> None:
         async with trio.open_nursery() as nursery:
             for node in self._nodes:
-                nursery.start_soon(node.process.ask_to_stop, deadline_s)
+                nursery.start_soon(self._ask_to_stop, node)
 
     async def wait_for_exits(self, extend: Callable[[float], None]) -> None:
         """After a drain, wait while the nodes write their last checkpoints.
 
+        Before a restart, those that wait for room on the disk keep running; see `unstored`.
+
         Args:
           extend: asks the service manager for this many more seconds.
         """
-        for process in (node.process for node in self._nodes):
-            with trio.move_on_after(
-                self._machine.lifecycle.drain_s + self._machine.config.stall_timeout_s
-            ):
-                while process.is_running:
-                    extend(_EXTEND_S)
-                    with trio.move_on_after(_POLL_S):
-                        await process.wait()
-            if process.is_running or process.exit_code == exit_codes.LOST:
+        lifecycle = self._machine.lifecycle
+        with trio.move_on_after(lifecycle.drain_s + self._machine.config.stall_timeout_s):
+            while node := next(filter(self._is_stopping, self._nodes), None):
+                extend(_EXTEND_S)
+                if node.is_delayed:  # the restart has become a stop
+                    await self._ask_to_stop(node)
+                with trio.move_on_after(_POLL_S):
+                    await node.process.wait()
+        for node in self._nodes:
+            process = node.process
+            if self._is_stopping(node) or process.exit_code == exit_codes.LOST:
                 reason = "it did not stop in time" if process.is_running else process.exit_reason()
-                self._participation.checkpoints.lost[f"the stage on {process.device}"] = reason
+                self._participation.checkpoints.lost[_stage_name(process)] = reason
+
+    def unstored(self) -> list[str]:
+        """After a drain, name the stages that are written once the disk has room."""
+        return [_stage_name(node.process) for node in self._nodes if node.is_delayed]
 
     async def leave(self, *, force: bool) -> list[str]:
         """Let the nodes leave in turn, and return what no member took. Raises NotReadyError."""
@@ -97,7 +109,7 @@ class Devices:
                 if not force:
                     reason = error.reason if process.is_running else "it is paused or starting"
                     raise NotReadyError(f"the node on {process.device} stays: {reason}") from error
-                remaining.append(f"the stage on {process.device}")
+                remaining.append(_stage_name(process))
         if remaining and not force:
             raise LastHolderError(remaining)
         return remaining
@@ -107,6 +119,14 @@ class Devices:
 
     def status(self) -> dict[str, Any]:
         return {"nodes": list(map(_row, self._nodes))}
+
+    async def _ask_to_stop(self, node: _Watched) -> None:
+        lifecycle = self._machine.lifecycle
+        await node.process.ask_to_stop(lifecycle.drain_s, waits_for_disk=lifecycle.waits_for_disk)
+
+    def _is_stopping(self, node: _Watched) -> bool:
+        may_stay = node.is_delayed and self._machine.lifecycle.waits_for_disk
+        return node.process.is_running and not may_stay
 
     def _restart_divided(self) -> None:
         """This node has taken the whole machine's limits, because it did not know the run's mode."""
@@ -126,13 +146,14 @@ class Devices:
         process = node.process
         failures = 0
         while True:
-            while not self._is_wanted:  # noqa: ASYNC110 - polls
+            while not (self._is_wanted or process.is_running):  # noqa: ASYNC110 - polls
                 await trio.sleep(_POLL_S / 10)
             began_s = trio.current_time()
             if not process.is_running:  # it outlives a restart of this service
                 await self._start(node)
             await self._watch(node)
             node.stage = None
+            node.is_delayed = False
             if self._is_wanted:
                 node.problem = f"it has ended: {process.exit_reason()}"
                 log.warning("restarting the node on %s: %s", process.device, node.problem)
@@ -148,7 +169,7 @@ class Devices:
         path = node.process.sibling.paths.log
         log.info("started a node on %s; its log is %s", node.process.device, path, extra=DISPLAY)
         if not self._machine.lifecycle.takes_work:
-            await node.process.ask_to_stop(self._machine.lifecycle.drain_s)
+            await self._ask_to_stop(node)
 
     def _whole_model(self) -> str:
         """Return the model's directory if it has every stage. Otherwise each node fetches its own."""
@@ -164,9 +185,10 @@ class Devices:
         while process.is_running:
             with suppress(NodeError):
                 status = await process.ask("status")
-                if not any(reason.startswith(STALLED) for reason in status["unhealthy_reasons"]):
-                    alive_s = trio.current_time()
                 self._take(node, status)
+                is_stalled = any(each.startswith(STALLED) for each in status["unhealthy_reasons"])
+                if node.is_delayed or not is_stalled:
+                    alive_s = trio.current_time()
                 await self._share_bans(process)
             if trio.current_time() > alive_s + max(limit_s, STEADY_S):
                 process.kill()
@@ -177,6 +199,7 @@ class Devices:
         services = status["services"]
         node.stage = services.get(self._participation.run.mode, {}).get("stage")
         node.problem = next(iter(status["unhealthy_reasons"]), "")
+        node.is_delayed = bool(status["life"]["delay"])
         if (used := services.get("pausing", {}).get("month_bytes")) is not None:
             if node.month_bytes is not None:
                 self._machine.rates.sibling_bytes += max(0, used - node.month_bytes)
@@ -187,6 +210,10 @@ class Devices:
         theirs = {row["peer_id"] for row in (await process.ask("bans"))["bans"]}
         for peer in sorted(ours ^ theirs):
             await process.ask("ban" if peer in ours else "pardon", peer=peer)
+
+
+def _stage_name(process: SiblingProcess) -> str:
+    return f"the stage on {process.device}"
 
 
 def _row(node: _Watched) -> dict[str, Any]:

@@ -152,7 +152,9 @@ class _Commands:
         if not 0 <= deadline_s <= 3600:
             raise ControlError("bad-params", "deadline_s must be 0 to 3600 seconds")
         self._machine.lifecycle.drain(
-            "asked by `murmura stop` or `murmura drain`", float(deadline_s)
+            "asked by `murmura stop` or `murmura drain`",
+            float(deadline_s),
+            waits_for_disk=params.get("waits_for_disk") is True,
         )
         warning = stop_warning(self._participation)
         return {"deadline_seconds": float(deadline_s), **({"warning": warning} if warning else {})}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import trio
@@ -16,17 +17,22 @@ log = logging.getLogger(__name__)
 _POLL_S: Final = 0.25
 
 
-async def wait_until_stored(machine: Machine, checkpoints: Checkpoints) -> bool:
+async def wait_until_stored(
+    machine: Machine, checkpoints: Checkpoints, of_devices: Callable[[], Sequence[str]] = tuple
+) -> bool:
     """After a drain, wait while the services repeat their writes. Return whether that was needed.
 
     A request to stop ends the wait.
+
+    Args:
+      of_devices: names what the nodes of further devices have yet to store.
     """
     lifecycle = machine.lifecycle
     training = machine.services.find(TrainingService)
     has_waited = False
-    while lifecycle.starts_again:
+    while lifecycle.waits_for_disk:
         model = training.unstored() if training else []
-        if not (unstored := [*model, *checkpoints.results.unsaved]):
+        if not (unstored := [*model, *checkpoints.results.unsaved, *of_devices()]):
             break
         lifecycle.delay = (
             f"training has stopped, and the node keeps {unstored[0]} in memory until the disk"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import functools
+import json
 import subprocess
 import sys
 from contextlib import suppress
@@ -12,8 +12,9 @@ from murmura.node.machine.host.gpus import has_driver
 from murmura.swarm.hosting.device_names import ALL, device_names
 
 _QUERY: Final = (sys.executable, "-P", "-m", "murmura.node.machine.host.gpu_memory")
-_INDICES: Final = "--indices"
 _TIMEOUT_S: Final = 120.0
+_first_readings: Final[dict[str, dict[str, int]]] = {}
+"""For each `device` setting, the free bytes of its GPUs by name."""
 
 
 def gpu_memory_bytes(wanted: str) -> int:
@@ -30,41 +31,51 @@ def device_count(wanted: str) -> int:
 
 
 def selected_devices(wanted: str) -> list[str]:
-    """Return a setting for each device of a `device` setting. For `all`, this takes seconds."""
+    """Return a setting for each device of a `device` setting."""
     if wanted != ALL:
         return device_names(wanted)
-    return [f"cuda:{index}" for index in _query(wanted, _INDICES)] or [ALL]
+    return list(_first_reading(wanted)) or [ALL]
 
 
 def measure_free_bytes(wanted: str) -> tuple[int, ...]:
     """Return the free memory of each working GPU of a `device` setting. Takes seconds."""
-    return _query(wanted)
+    return tuple(_query(wanted).values())
 
 
-def _query(wanted: str, *options: str) -> tuple[int, ...]:
+def _free_bytes(wanted: str) -> tuple[int, ...]:
+    return tuple(_first_reading(wanted).values())
+
+
+def _first_reading(wanted: str) -> dict[str, int]:
+    """One query also answers for each of its GPUs."""
+    if wanted not in _first_readings:
+        _first_readings[wanted] = _query(wanted)
+        for device, size in _first_readings[wanted].items():
+            _first_readings.setdefault(device, {device: size})
+    return _first_readings[wanted]
+
+
+def _query(wanted: str) -> dict[str, int]:
     if "cpu" in device_names(wanted) or not has_driver():
-        return ()
+        return {}
     try:
         done = subprocess.run(
-            [*_QUERY, wanted, *options], capture_output=True, timeout=_TIMEOUT_S, check=True
+            [*_QUERY, wanted], capture_output=True, timeout=_TIMEOUT_S, check=True
         )
-        return tuple(map(int, done.stdout.rpartition(b"\n")[2].split()))
+        return dict(json.loads(done.stdout.rpartition(b"\n")[2]))
     except (OSError, ValueError, subprocess.SubprocessError):
-        return ()  # training and `murmura doctor` report the cause
+        return {}  # training and `murmura doctor` report the cause
 
 
-_free_bytes = functools.cache(measure_free_bytes)
-
-
-def _main(wanted: str, *options: str) -> None:
+def _main(wanted: str) -> None:
     from murmura.swarm.hosting.device import find_devices, free_bytes
 
     sizes = {}
     for device in find_devices(wanted):
         with suppress(RuntimeError):  # a broken GPU will not be used
             if device != "cpu":
-                sizes[device.partition(":")[2]] = str(free_bytes(device))
-    sys.stdout.write("\n" + " ".join(sizes if _INDICES in options else sizes.values()))
+                sizes[device] = free_bytes(device)
+    sys.stdout.write("\n" + json.dumps(sizes))
 
 
 if __name__ == "__main__":

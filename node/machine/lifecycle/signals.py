@@ -40,7 +40,7 @@ async def watch_signals(
             task_status.started()
             async for number in received:
                 name = signal.Signals(number).name
-                if not lifecycle.drain_asked.is_set() or lifecycle.starts_again:
+                if not lifecycle.drain_asked.is_set() or lifecycle.waits_for_disk:
                     lifecycle.drain(name, drain_s)
                 elif number == signal.SIGHUP:
                     continue

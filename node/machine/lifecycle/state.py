@@ -58,6 +58,8 @@ class NodeLifecycle:
         """The drain timeout in seconds. A `drain` command may override the configured value."""
         self.starts_again = False
         """The drain is for a pause: the process re-executes unless told to exit meanwhile."""
+        self.waits_for_disk = False
+        """After the drain, the process keeps what a full disk has refused until there is room."""
         self.delay = ""
         """Why a node that has drained does not start again yet."""
         self.others_left = False
@@ -122,9 +124,12 @@ class NodeLifecycle:
         """Report that the pause has ended. A no-op if the node was not paused."""
         self._handle(Resumed(trio.current_time(), reason))
 
-    def drain(self, reason: str, deadline_s: float | None = None) -> None:
+    def drain(
+        self, reason: str, deadline_s: float | None = None, *, waits_for_disk: bool = False
+    ) -> None:
         """Shut down gracefully, even if draining to pause. Idempotent; only `leave` is faster."""
         self.starts_again = False
+        self.waits_for_disk = waits_for_disk
         seconds = self.drain_s if deadline_s is None else deadline_s
         self._handle(DrainAsked(trio.current_time(), reason, seconds))
 
@@ -135,7 +140,7 @@ class NodeLifecycle:
     def drain_to_restart(self, reason: str, deadline_s: float) -> None:
         """Stop gracefully, then start the program again in this process."""
         self._handle(DrainAsked(trio.current_time(), reason, deadline_s))
-        self.starts_again = True
+        self.starts_again = self.waits_for_disk = True
 
     def drained(self) -> None:
         """Report that every service has drained."""
@@ -143,7 +148,7 @@ class NodeLifecycle:
 
     def leave(self, reason: str) -> None:
         """Exit immediately."""
-        self.starts_again = False
+        self.starts_again = self.waits_for_disk = False
         self._handle(LeaveAsked(trio.current_time(), reason))
 
     def _handle(self, event: Event) -> None:

@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 
 import trio
 
+from murmura.node.stored.run.siblings import node_folders
 from murmura.swarm.data.shards import cache
 from murmura.swarm.model_files.cache_folder import QUANTIZED, clear_cache
 from murmura.swarm.state.files import is_disk_full
@@ -95,11 +96,11 @@ class Room:
         return await trio.to_thread.run_sync(self._delete, ())
 
     def _delete(self, keep: Collection[str]) -> bool:
-        others = self._runs.glob(f"*/{cache.FOLDER}") if self._runs else ()
-        caches = {self._folder / cache.FOLDER, *others}
-        freed = sum(cache.evict(folder, keep, beside=self._folder) for folder in caches)
-        weights = self._runs.glob(f"*/{QUANTIZED}") if self._runs else ()
-        freed += sum(map(clear_cache, {self._folder / QUANTIZED, *weights}))
+        runs = {self._folder, *(self._runs.glob("*/") if self._runs else ())}
+        freed = 0
+        for folder in (each for run in runs for each in node_folders(run)):
+            freed += cache.evict(folder / cache.FOLDER, keep, beside=self._folder)
+            freed += clear_cache(folder / QUANTIZED)
         if freed:
             log.warning("the disk is full, so cached files were deleted: bytes=%d", freed)
         return bool(freed)

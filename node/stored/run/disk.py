@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from murmura.node.stored.run.siblings import DEVICES, sibling_folders
+from murmura.node.stored.run.siblings import DEVICES, node_folders
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
@@ -23,7 +23,7 @@ KEPT: Final = (FOLDER, WHOLE, EARLIER, ABANDONED, GIVEN_UP, DEVICES_GIVEN_UP)
 
 def checkpoint_folders(run: Path) -> list[Path]:
     """Return the checkpoint directories that exist in a run's directory, for all devices."""
-    folders = (run, *sibling_folders(run))
+    folders = node_folders(run)
     return [path for folder in folders for name in KEPT if (path := folder / name).is_dir()]
 
 

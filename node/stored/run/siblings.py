@@ -14,13 +14,9 @@ DEVICES: Final = "devices"
 _FILE: Final = "siblings"
 
 
-def sibling_folders(folder: Path) -> list[Path]:
-    """Return the further nodes' directories of a run, given the first node's."""
-    return sorted(folder.glob(f"{DEVICES}/*/runs/{folder.name}"))
-
-
-def sibling_state_dirs(folder: Path) -> list[Path]:
-    return [each.parents[1] for each in sibling_folders(folder)]
+def node_folders(folder: Path) -> list[Path]:
+    """Return the first node's directory of a run, which is given, and those of the further nodes."""
+    return [folder, *sorted(folder.glob(f"{DEVICES}/*/runs/{folder.name}"))]
 
 
 def read_siblings(folder: Path) -> tuple[PeerID, ...]:

@@ -27,7 +27,7 @@ from murmura.node.stored.catalogue import Entry, catalogue, choose, handle_of
 from murmura.node.stored.removal import reserved
 from murmura.node.stored.run import model_store
 from murmura.node.stored.run.disk import EARLIER, checkpoint_bytes, checkpoint_folders
-from murmura.node.stored.run.siblings import sibling_folders
+from murmura.node.stored.run.siblings import node_folders
 from murmura.node.stored.runs import stored_runs
 from murmura.protocols.run import StartSpec
 from murmura.protocols.schema import encode
@@ -286,7 +286,7 @@ def delete_command(*, run: str, yes: bool, as_json: bool, node: ChosenNode) -> N
     paths = node.paths()
     chosen = choose(catalogue(paths), run, prefix_min=1)
     with reserved(paths, chosen):
-        folders = (chosen.folder, *sibling_folders(chosen.folder))
+        folders = node_folders(chosen.folder)
         size = checkpoint_bytes(chosen.folder) + sum(map(model_store.unshared_bytes, folders))
         text = f"the checkpoints of {chosen.title}: {size_text(size)}"
         if not (yes or as_json):
