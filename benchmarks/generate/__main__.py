@@ -15,10 +15,20 @@ from typing import Any, Final
 
 import torch
 
+from benchmarks.bounds import outside
 from benchmarks.generate.answers import TOKENS, Answer, Baseline, through_stages
-from benchmarks.generate.daemons import CLIENT, STAGES, WAIT_S, figure, finished_run, run_file
+from benchmarks.generate.daemons import (
+    CLIENT,
+    STAGES,
+    WAIT_S,
+    figure,
+    finished_run,
+    run_file,
+    stages_at,
+)
+from benchmarks.generate.drafts import measure_drafts
+from benchmarks.generate.home import measure_home
 from benchmarks.real_models.models import model_folder
-from murmura.node.commands.results.stages import open_stages
 from murmura.node.machine.control.local import LocalNode
 from murmura.swarm.huggingface.language_model import language_model
 from murmura.swarm.inference.model import LanguageModel
@@ -28,6 +38,13 @@ from testkit.processes.links import open_links
 _PAIRS: Final = 3
 _STREAMS: Final = 4
 _ROUND_TRIP_S: Final = 0.05
+_LARGE: Final = "HuggingFaceTB/SmolLM2-1.7B-Instruct"
+_HOME_AT_LEAST: Final = {"tokens_per_trip": 2.5}
+_HOME_AT_MOST: Final = {
+    "token_seconds_while_training": 0.7,
+    "prompt_seconds": 7,
+    "greedy_tokens_differing": 0,
+}
 
 
 def measure(folder: Path, source: Path, threads: int) -> dict[str, Any]:
@@ -61,9 +78,7 @@ def measure(folder: Path, source: Path, threads: int) -> dict[str, Any]:
 
 
 def _model_at(client: LocalNode, source: Path) -> LanguageModel:
-    stages = open_stages(client.paths)
-    assert stages is not None
-    return language_model(source, stages.session, None)
+    return language_model(source, stages_at(client).session, None)
 
 
 def _one_stream(model: LanguageModel, baseline: Baseline) -> dict[str, Any]:
@@ -134,14 +149,24 @@ def main() -> int:
         default="HuggingFaceTB/SmolLM2-135M-Instruct",
         help="a model with a chat template",
     )
+    add("--home", action="store_true", help=f"home links, and --model drafting for {_LARGE}")
     add("--threads", type=int, default=1, help="torch threads per process")
     add("--json", action="store_true", help="print one line of JSON")
     options = parser.parse_args()
     started_s = time.monotonic()
     torch.set_num_threads(options.threads)
-    with tempfile.TemporaryDirectory() as folder:
-        figures = measure(Path(folder), model_folder(options.model), options.threads)
-    figures |= {"missed": _missed(figures), "seconds": round(time.monotonic() - started_s)}
+    model = model_folder(options.model)
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        if options.home:
+            figures = measure_home(folder)
+            print(f"home links: {figures}", file=sys.stderr)
+            figures |= measure_drafts(folder / "d", model_folder(_LARGE), model, options.threads)
+            missed = outside(figures, _HOME_AT_LEAST, _HOME_AT_MOST)
+        else:
+            figures = measure(folder, model, options.threads)
+            missed = _missed(figures)
+    figures |= {"missed": missed, "seconds": round(time.monotonic() - started_s)}
     print(json.dumps(figures, indent=None if options.json else 2))
     return 1 if figures["missed"] else 0
 

@@ -46,6 +46,12 @@ class Baseline:
             [{"role": "user", "content": _QUESTION}], add_generation_prompt=True
         )["input_ids"]
 
+    def differing(self, prompt: Sequence[int], tokens: Sequence[int]) -> int:
+        """Count the tokens of an answer that are not the likeliest after the text before them."""
+        with torch.no_grad():
+            logits = self._model(torch.tensor([[*prompt, *tokens[:-1]]])).logits[0, -len(tokens) :]
+        return int((logits.argmax(1) != torch.tensor(tokens)).sum())
+
     def answer(self, *, batch: int = 1) -> Answer:
         ids = torch.tensor([self.prompt] * batch)
         began_s = time.perf_counter()

@@ -6,11 +6,15 @@ import os
 import statistics
 import sys
 import time
+import timeit
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
+
+import numpy as np
 
 from benchmarks.utilization import records
 from benchmarks.utilization.records import Record, missed_rounds, of_kind, steady_figures
@@ -53,7 +57,13 @@ class Scenario:
             )
 
         first, second = figures("first"), figures("second")
-        return {key: statistics.fmean([first[key], second[key]]) for key in first}
+        found = {key: statistics.fmean([first[key], second[key]]) for key in first}
+        copy_s = copy_cpu_seconds_per_100m()
+        return found | {
+            "copy_cpu_seconds_per_100m": copy_s,
+            "blocking_cpu_ratio_to_copy": found["blocking_cpu_seconds_per_100m"] / copy_s,
+            "codec_cpu_ratio_to_copy": found["codec_cpu_seconds_per_100m"] / copy_s,
+        }
 
     def join(self) -> dict[str, float]:
         seconds, trains = self._catch_up("late", "late")
@@ -105,6 +115,13 @@ class Scenario:
                 raise TimeoutError(f"the daemon {name} has not made progress: {node.tail()}")
             time.sleep(0.5)
         return found
+
+
+def copy_cpu_seconds_per_100m() -> float:
+    """Return the median time of copying 100 million float32 values into memory that is in use."""
+    source, target = np.ones((2, 10**8), np.float32)
+    copy = partial(np.copyto, target, source)
+    return statistics.median(timeit.repeat(copy, timer=time.thread_time, number=1, repeat=9))
 
 
 def measure(folder: Path, case: Case) -> dict[str, float]:

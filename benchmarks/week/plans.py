@@ -40,6 +40,7 @@ class Plan:
     """The share of the steps that precedes the first pair."""
     two_devices: str = ""
     """The member that runs a node on each of two devices."""
+    has_questions: bool = False
 
 
 def plan_of(seed: int) -> Plan:
@@ -62,4 +63,5 @@ def plan_of(seed: int) -> Plan:
     two_devices = (
         _TWO_DEVICES[turn % len(_TWO_DEVICES)] if info_of(MODES[mode]).node_per_device else ""
     )
-    return Plan(kind, setup, in_training, (pair(),), progress, two_devices)
+    has_questions = MODES[mode] == "pipeline" and turn % 5 in (2, 3)
+    return Plan(kind, setup, in_training, (pair(),), progress, two_devices, has_questions)

@@ -9,6 +9,7 @@ from typing import Final
 
 import trio
 
+from benchmarks.week.asking import keep_asking
 from benchmarks.week.checks.health import LOOK_S
 from benchmarks.week.checks.holdings import revision_of, run_of
 from benchmarks.week.checks.observer import SETTLE_S, Observer
@@ -52,6 +53,8 @@ class _Week:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._observer.run)
             nursery.start_soon(self._end_at_failure, nursery.cancel_scope)
+            if self._plan.has_questions:
+                nursery.start_soon(keep_asking, self._group)
             await self._follow_plan()
             nursery.cancel_scope.cancel()
         log.info("WEEK %s", self._world.describe())

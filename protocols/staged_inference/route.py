@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
@@ -57,6 +57,13 @@ class Feed:
 
 
 @dataclass(frozen=True, slots=True)
+class Wave:
+    """Feed these stages concurrently. Each has an earlier chunk than the stage before it."""
+
+    feeds: tuple[Feed, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Wait:
     until_s: float
 
@@ -69,7 +76,7 @@ class GenerationError(Exception):
         self.busy = busy
 
 
-Action: TypeAlias = Hold | Feed | Wait
+Action: TypeAlias = Hold | Wave | Wait
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,31 +100,49 @@ class Route:
     ) -> None:
         self.weights = Weights(swarm.term, swarm.step if pinned and not untuned else None, untuned)
         self.holders: list[list[PeerID]] = [[] for _ in swarm.replicas]
-        self.position = 0
-        """Tokens that all stages have cached."""
+        self.revision = 0
+        """See `FeedCall`."""
         self._me = me
         self._rng = rng
-        self._stage = 0
+        self._cached = [0] * len(self.holders)
+        """Tokens by stage."""
+        self._running: tuple[Feed, ...] = ()
         self._reached = 0
         self._lead = 0
         self._failures: dict[PeerID, _Failure] = {}
         self._stuck_s = math.inf
         """The first failure since `position` last passed `_reached`."""
-        self._ahead_s = math.inf
-        """Since when the current stage has been short of our step."""
+        self._ahead_s: dict[PeerID, float] = {}
+        """Since when a replica has been short of our step."""
         self._resume_s = -math.inf
 
-    def next(self, now_s: float, swarm: Swarm, tokens: int) -> Action:
-        """Raises GenerationError to give up."""
+    @property
+    def position(self) -> int:
+        """Tokens that all stages have cached."""
+        return self._cached[-1]
+
+    def revise(self, discard: int) -> None:
+        """Take back this many of the last drafts. Precedes all new tokens of a session with drafts."""
+        self.revision += 1
+        self._reached = self.position - discard
+        self._cached = [self._reached] * len(self.holders)
+
+    def next(self, now_s: float, swarm: Swarm, tokens: int, drafts: int = 0) -> Action:
+        """Raises GenerationError to give up.
+
+        Args:
+          drafts: this many final tokens share a chunk with the one before them.
+        """
         if now_s < self._resume_s:
             return Wait(self._resume_s)
-        if now_s >= self._ahead_s + _AHEAD_S and (self.weights.step or 0) > swarm.step:
+        ahead_s = min(self._ahead_s.values(), default=math.inf)
+        if now_s >= ahead_s + _AHEAD_S and (self.weights.step or 0) > swarm.step:
             self._lead = 0
             self._change_weights(swarm)
-        if self.position == self._stage == 0 and (action := self._staff(now_s, swarm)):
+        if self._cached[0] == 0 and (action := self._staff(now_s, swarm)):
             return action
-        count = min(CHUNK_TOKENS, tokens - self.position)
-        return Feed(self._stage, self.holders[self._stage][0], self.position, count)
+        self._running = tuple(self._feeds(tokens, drafts))
+        return Wave(self._running)
 
     def held(self, stage: int, peer: PeerID) -> None:
         """The replica that responds first computes."""
@@ -125,25 +150,34 @@ class Route:
         holders.insert(0 if peer == self._me else len(holders), peer)
 
     def fed(self, feed: Feed) -> None:
-        self._ahead_s = math.inf
-        self._stage = (feed.stage + 1) % len(self.holders)
-        if self._stage == 0:
-            self.position += feed.count
+        if feed not in self._running:  # another call of its wave has failed
+            return
+        self._ahead_s.pop(feed.peer, None)
+        self._cached[feed.stage] += feed.count
         if self.position > self._reached:
             self._reached = self.position
             self._stuck_s = math.inf
             self._lead = 0
 
     def failed(self, now_s: float, peer: PeerID, code: ErrorCode, reason: str) -> None:
-        if code == "step-ahead" and self.holders[self._stage][:1] == [peer]:
-            self._ahead_s = min(self._ahead_s, now_s)
-            if now_s < self._ahead_s + PATIENCE_S:
-                self._resume_s = now_s + _POLL_S
-                return
+        is_early = code == "step-ahead" and any(each[:1] == [peer] for each in self.holders)
+        if is_early and now_s < self._ahead_s.setdefault(peer, now_s) + PATIENCE_S:
+            self._resume_s = now_s + _POLL_S
+            return
         self._failures[peer] = _Failure(now_s, code, reason)
         self._stuck_s = min(self._stuck_s, now_s)
         self.holders = [[each for each in holders if each != peer] for holders in self.holders]
         self._rewind()
+
+    def _feeds(self, tokens: int, drafts: int) -> Iterator[Feed]:
+        """A stage does not run ahead of the next one, so the client stores few outputs."""
+        lengths = (tokens, *self._cached, tokens)
+        for stage, holders in enumerate(self.holders):
+            available, position, taken = lengths[stage : stage + 3]
+            if position < available and position <= taken + CHUNK_TOKENS:
+                left = tokens - position
+                count = left if left <= CHUNK_TOKENS else min(CHUNK_TOKENS, left - drafts - 1)
+                yield Feed(stage, holders[0], position, count)
 
     def _staff(self, now_s: float, swarm: Swarm) -> Action | None:
         """Find holders for every stage; None if it has them."""
@@ -189,6 +223,6 @@ class Route:
         self._rewind()
 
     def _rewind(self) -> None:
-        self.position = 0
-        self._stage = 0
-        self._ahead_s = math.inf
+        self._cached = [0] * len(self.holders)
+        self._running = ()
+        self._ahead_s.clear()

@@ -6,12 +6,14 @@ account. All other members share one, because identities are free.
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import ErrorCode
 from murmura.protocols.staged_inference.calls import IDLE_S, FeedCall, HoldCall, Weights
+from murmura.protocols.staged_inference.priority import LINGER_S
 
 Cache = TypeVar("Cache")
 
@@ -35,6 +37,20 @@ class Session(Generic[Cache]):
     cache_bytes: int = 0
     computing: bool = False
     cache: Cache | None = None
+    last: FeedCall | None = None
+    """The running call, or the last one in the cache."""
+    discarded: int = 0
+    """Tokens that this call removes from the cache."""
+    fed_s: float = -math.inf
+
+    def continues_with(self, call: FeedCall) -> bool:
+        if (last := self.last) is None:
+            return call.position == 0
+        if call.position == 0:
+            return call.revision >= last.revision
+        if last.revision and call.revision == last.revision + 1:
+            return last.position <= call.position <= self.length
+        return (call.revision, call.position) == (last.revision, self.length)
 
 
 class Sessions(Generic[Cache]):
@@ -62,6 +78,14 @@ class Sessions(Generic[Cache]):
     @property
     def uses_untuned(self) -> bool:
         return any(session.weights.untuned for session in self._open.values())
+
+    @property
+    def urgent_until_s(self) -> float:
+        """Until when an urgent call is running or expected."""
+        urgent = (s for s in self._open.values() if s.last and s.last.urgent)
+        return max(
+            (math.inf if s.computing else s.fed_s + LINGER_S for s in urgent), default=-math.inf
+        )
 
     def hold(self, now_s: float, peer: PeerID, call: HoldCall, *, step: int, hosts: bool) -> None:
         """Open or renew a session.
@@ -94,7 +118,7 @@ class Sessions(Generic[Cache]):
             raise RefusedError("input-gone", "the session has expired")
         if session.computing:
             raise RefusedError("failed", "an earlier call of this session is still running")
-        if call.position not in (0, session.length):
+        if not session.continues_with(call):
             raise RefusedError("input-gone", f"the cache has {session.length} tokens")
         if (call.weights.step or 0) > step:
             raise RefusedError("step-ahead", f"this stage is still at step {step}")
@@ -107,6 +131,8 @@ class Sessions(Generic[Cache]):
             )
         if call.position == 0:
             session.cache = None
+        session.discarded = session.length - call.position if call.position else 0
+        session.last = call
         session.length = length
         session.computing = True
         session.cache_bytes += more
@@ -114,11 +140,12 @@ class Sessions(Generic[Cache]):
 
     def finish(self, now_s: float, session: Session[Cache], cache: Cache | None) -> None:
         """End a call. Pass None if it failed: some layers may have cached its tokens."""
-        session.used_s = now_s
+        session.used_s = session.fed_s = now_s
         session.computing = False
         session.cache = cache
         if cache is None:
             session.length = session.cache_bytes = 0
+            session.last = None
 
     def release(self, peer: PeerID, session: int) -> None:
         self._open.pop((peer, session), None)

@@ -1,10 +1,12 @@
 """Batching policy of the compute thread: the oldest task, plus those that can be batched with it.
 
 Pure logic without a clock, torch or threads.
-- The oldest waiting task is always in the next batch, so no task starves.
+- The oldest waiting task is normally in the next batch, so no task starves.
 - Tasks with the same key join it in order. The first that does not fit ends the batch, so a small
   task never overtakes a larger one of its kind.
 - A task without a key is a barrier that no batch crosses. Discarding a gradient relies on this.
+- While the thread is reserved, only urgent tasks are taken. The node's own tasks suspend that, since
+  peers may be waiting for them with a deadline. The caller bounds the reserved time.
 - The queue is bounded. When it is full, a task is refused immediately and its peer tries elsewhere.
 """
 
@@ -13,10 +15,11 @@ from __future__ import annotations
 import itertools
 from collections import deque
 from collections.abc import Hashable
-from dataclasses import dataclass
-from typing import Generic, TypeVar
+from dataclasses import dataclass, field
+from typing import Generic, Literal, TypeAlias, TypeVar
 
 T = TypeVar("T", bound="Task")
+Kind: TypeAlias = Literal["ordinary", "urgent", "own"]
 
 
 @dataclass(slots=True, eq=False)
@@ -27,6 +30,7 @@ class Task:
     """Tasks with equal keys (call kind, step, sample shape) can be batched. None runs alone."""
     size: int
     """Microbatches, or whatever `BatchQueue.size_max` counts."""
+    kind: Kind = field(default="ordinary", kw_only=True)
 
 
 class BatchQueue(Generic[T]):
@@ -55,13 +59,18 @@ class BatchQueue(Generic[T]):
             return False
         return True
 
-    def take(self) -> list[T]:
-        """Remove and return the next batch, oldest first; empty when nothing waits.
+    def take(self, *, is_reserved: bool = False) -> list[T]:
+        """Remove and return the next batch, oldest first; empty when nothing may run.
 
         A task larger than the maximum is done alone.
         """
         if not self._tasks:
             return []
+        if is_reserved and all(task.kind != "own" for task in self._tasks):
+            urgent = [task for task in self._tasks if task.kind == "urgent"][:1]
+            for task in urgent:
+                self._tasks.remove(task)
+            return urgent
         oldest = self._tasks.popleft()
         batch = [oldest]
         if oldest.key is None:

@@ -1,6 +1,7 @@
 """A thread that runs all work of one device for trio tasks. Only `torch_threads` imports torch.
 
 - Work runs oldest first, one batch at a time (`swarm.hosting.batching`). A full queue raises.
+- `reserve` holds back other work for that of `run_urgent`.
 - Cancelling a waiter withdraws work that has not started. Started work is always awaited and its
   result returned, with the cancellation delivered at the next trio checkpoint. The caller therefore
   always knows whether its work was counted.
@@ -13,6 +14,7 @@ from __future__ import annotations
 
 import functools
 import logging
+import math
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -26,7 +28,7 @@ import trio
 
 from murmura.protocols.earlier_names import formerly
 from murmura.protocols.errors import LocalProtocolError
-from murmura.swarm.hosting.batching import BatchQueue, Task
+from murmura.swarm.hosting.batching import BatchQueue, Kind, Task
 from murmura.swarm.hosting.errors import BusyError, ClosedError, StepInterruptedError
 from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
@@ -103,6 +105,7 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
         self._queue: BatchQueue[_Job] = BatchQueue(tasks_max=queue_max, size_max=batch_max)
         self._changed = threading.Condition()  # guards _queue and _closed; never held during work
         self._closed = False
+        self._reserved_until_s = -math.inf
         self._trio: trio.lowlevel.TrioToken | None = None
         self.activity = Activity()
         self.interrupted = trio.Event()
@@ -146,11 +149,25 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
     def interrupt(self, after_s: float = 0.0) -> None:
         """From now on, stop tasks older than `after_s` at their next layer. Those without layers finish."""
         self.activity.interrupt_after_s = min(after_s, self.activity.interrupt_after_s)
+        self.reserve(0.0)
+
+    def reserve(self, seconds: float) -> None:
+        """Keep the thread for urgent tasks, unless it is shutting down. Replaces a reservation."""
+        is_granted = seconds > 0 and self.activity.interrupt_after_s == math.inf
+        if is_granted or self._reserved_until_s > -math.inf:
+            with self._changed:
+                self._reserved_until_s = time.perf_counter() + seconds if is_granted else -math.inf
+                self._changed.notify()
 
     async def run(self, fn: Callable[..., Result], *args: Any) -> Result:
         """Return `fn(*args)`, run on the thread. Raises BusyError, ClosedError and errors of `fn`."""
         call = functools.partial(fn, *args)
-        return cast("Result", await self._submit(_alone, call, key=None, size=1, on_value=None))
+        return cast("Result", await self._submit(_alone, call))
+
+    async def run_urgent(self, fn: Callable[..., Result], *args: Any) -> Result:
+        """Like `run`, but ahead of other tasks while the thread is reserved."""
+        call = functools.partial(fn, *args)
+        return cast("Result", await self._submit(_alone, call, kind="urgent"))
 
     async def run_own(self, fn: Callable[..., Result], *args: Any) -> Result:
         """Like `run`, for the node's own few jobs, which a queue full of peers' calls must not block.
@@ -160,10 +177,7 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
         """
         call = functools.partial(fn, *args)
         with suppress(StepInterruptedError):
-            return cast(
-                "Result",
-                await self._submit(_alone, call, key=None, size=1, on_value=None, bounded=False),
-            )
+            return cast("Result", await self._submit(_alone, call, kind="own"))
         log.info("computation interrupted: thread=%s", self._thread.name)
         self.interrupted.set()
         await self._exited.wait()
@@ -192,19 +206,18 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
         work: Callable[[Sequence[Any]], Sequence[outcome.Outcome[Any]]],
         item: Any,
         *,
-        key: object,
-        size: int,
-        on_value: Callable[[], None] | None,
-        bounded: bool = True,
+        key: object = None,
+        size: int = 1,
+        on_value: Callable[[], None] | None = None,
+        kind: Kind = "ordinary",
     ) -> Any:
         await trio.lowlevel.checkpoint_if_cancelled()
-        job = _Job(
-            key, size, work, item, trio.lowlevel.current_task(), on_value, time.perf_counter()
-        )
+        waiter = trio.lowlevel.current_task()
+        job = _Job(key, size, work, item, waiter, on_value, time.perf_counter(), kind=kind)
         with self._changed:
             if self._closed or self._trio is None:
                 raise ClosedError("the compute thread is not running; its log says why")
-            if not self._queue.add(job, bounded=bounded):
+            if not self._queue.add(job, bounded=kind != "own"):
                 self.stats.refused += 1
                 raise BusyError("the queue of the compute thread is full")
             self._changed.notify()
@@ -238,10 +251,11 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
     def _next(self) -> list[_Job]:
         """Wait for work; empty means that the thread should end."""
         with self._changed:
-            while not self._closed and not len(self._queue):
-                self._changed.wait()
-            if not self._closed:
-                return self._queue.take()
+            while not self._closed:
+                reserved_s = self._reserved_until_s - time.perf_counter()
+                if batch := self._queue.take(is_reserved=reserved_s > 0):
+                    return batch
+                self._changed.wait(reserved_s if reserved_s > 0 else None)
             while refused := self._queue.take():
                 self._deliver(
                     refused,

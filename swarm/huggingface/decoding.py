@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from functools import cached_property
 from itertools import chain
 from typing import Any, Final, cast
 
@@ -23,6 +24,7 @@ class DecoderCache:
         from transformers import DynamicCache
 
         network: Any = stage.network
+        self._config = network.config
         self._takes_one_token = False
         cache = DynamicCache(config=network.config)
         own = stage.cut.layers or range(len(cache.layers))
@@ -61,6 +63,18 @@ class DecoderCache:
             tensor.nbytes for tensor in tree_leaves(list(held)) if isinstance(tensor, Tensor)
         )
 
+    @cached_property
+    def can_rewind(self) -> bool:
+        return can_rewind(self._config)
+
+    def rewind(self, count: int) -> None:
+        """Remove the last tokens. Sliding windows keep those that were fed since the previous call."""
+        for layer in self._layers:
+            if getattr(layer, "is_sliding", False):
+                layer.activate_past_recording()
+            if count and getattr(layer, "is_initialized", False):
+                layer.crop(-count)
+
     def feed(self, stage: CausalLm, x: Tensor) -> Tensor:
         """Like the stage's `forward` for the next tokens; logits may be those of the last one only."""
         network: Any = stage.network
@@ -81,3 +95,15 @@ class DecoderCache:
 def cached_context(config: Any) -> int:
     """Return how many tokens a cache may hold."""
     return rotary_switch(config) or context_of(config)
+
+
+def can_rewind(config: Any) -> bool:
+    """Tell whether a model's cache has only keys and values for each token."""
+    from transformers import MODEL_FOR_CAUSAL_LM_MAPPING, DynamicCache
+    from transformers.cache_utils import DummyLayer, DynamicLayer, DynamicSlidingWindowLayer
+
+    model = MODEL_FOR_CAUSAL_LM_MAPPING.get(type(config), None)
+    if model and not {"cache", "past_key_values"} & {*inspect.signature(model.forward).parameters}:
+        return False
+    plain = DynamicLayer, DynamicSlidingWindowLayer, DummyLayer
+    return all(type(layer) in plain for layer in DynamicCache(config=config).layers)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from murmura.swarm.inference.drafting import Verifier
 from murmura.swarm.inference.model import LanguageModel
 
 
@@ -20,3 +22,5 @@ class Source:
     """A directory whose tokenizer files take precedence."""
     has_unused_template: bool = False
     """Trusting the template would give a chat format, or tools that the run's format lacks."""
+    open_verifier: Callable[[], Verifier] | None = None
+    """None if the model cannot check drafts."""

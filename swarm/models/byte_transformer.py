@@ -63,6 +63,8 @@ def _norm(x: Tensor) -> Tensor:
 class ByteCache:
     """The keys and values of one sequence at one stage."""
 
+    can_rewind = True
+
     def __init__(self) -> None:
         self.length = 0
         self.layers: defaultdict[str, list[Tensor]] = defaultdict(list)
@@ -79,6 +81,11 @@ class ByteCache:
         return y
 
     feed_each = feed
+
+    def rewind(self, count: int) -> None:
+        self.length -= count
+        for pair in self.layers.values():
+            pair[:] = [tensor[:, :, : self.length] for tensor in pair]
 
 
 class Attention(nn.Module):

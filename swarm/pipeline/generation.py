@@ -17,8 +17,9 @@ from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.transfer.shapes import input_spec
 from murmura.swarm.resources import Resources
-from murmura.swarm.staged_inference.client import FEED_CEILINGS, GenerationClient
+from murmura.swarm.staged_inference.client import GenerationClient
 from murmura.swarm.staged_inference.server import GenerationServer, Hosting
+from murmura.swarm.staged_inference.session import FEED_CEILINGS
 
 _HEADER_BYTES: Final = 4096
 
@@ -31,6 +32,7 @@ def _shapes_of(run: RunSpec) -> Shapes:
         vocabulary=pipeline.model.vocabulary,
         width=activations.shape[-1],
         dtype=activations.dtype,
+        coding="int8" if pipeline.activations == "int4" else pipeline.activations,
     )
 
 
@@ -72,7 +74,7 @@ class Generation:
         )
         (largest,) = shapes.inputs(1, CHUNK_TOKENS)
         limits = Limits(
-            header_bytes_max=_HEADER_BYTES, body_bytes_max=largest.byte_count, tensors_max=1
+            header_bytes_max=_HEADER_BYTES, body_bytes_max=largest.byte_count, tensors_max=2
         )
         self.endpoint = Endpoint(
             self.server.answer,

@@ -12,9 +12,11 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
+from murmura.protocols.pipeline.boundary import BLOCK
 from murmura.protocols.run.model import LayeredModelSpec
-from murmura.protocols.staged_inference.calls import TOP_LOGITS, Shapes
+from murmura.protocols.staged_inference.calls import TOP_LOGITS, FeedCall, Shapes, Weights
 from murmura.protocols.staged_inference.sessions import RefusedError
+from murmura.swarm.averaging.codecs import CODECS, Codec, Int8
 from murmura.swarm.calls import WireTensor
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting import spool
@@ -25,6 +27,7 @@ from murmura.swarm.kinds.models.base import Cache
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.tensors.wire import from_wire, to_wire
 
+_CODECS: Final[dict[str, Codec]] = {"bfloat16": CODECS["bfloat16"], "int8": Int8(BLOCK)}
 _DEVICE_SHARE: Final = 0.125
 """Fraction of a GPU's free memory. A larger copy of the parameters stays on the host."""
 
@@ -55,37 +58,36 @@ class Decoder:
         """Decode one token. Raises DataError if the model cannot."""
         (spec,) = self._shapes.inputs(self.stage, 1)
         x = torch.ones(spec.shape, dtype=getattr(torch, spec.dtype))
-        cache, _ = self.feed(hosted, None, None, to_wire(x))
+        call = FeedCall(session=0, stage=self.stage, weights=Weights(0, None), position=0, count=1)
+        cache, _ = self.feed(hosted, None, call, [to_wire(x)])
         return CacheSize(self._kind.session_context(), cache.nbytes)
 
     def feed(
         self,
         hosted: HostedModule,
         cache: Cache | None,
-        step: int | None,
-        sent: WireTensor,
-        *,
-        untuned: bool = False,
-        targets: Sequence[int] = (),
+        call: FeedCall,
+        sent: Sequence[WireTensor],
+        discard: int = 0,
     ) -> tuple[Cache, tuple[WireTensor, ...]]:
         """Return the extended cache and the stage's output. Raises RefusedError, NonFiniteError."""
         cache = cache or self._kind.open_cache(hosted.module)
-        is_last = self.stage + 1 == self._shapes.stages
-        using = hosted.using(self._untuned(hosted)) if untuned else self._parameters(hosted, step)
-        with using, self._no_grad(), precision(hosted.device):
-            x = from_wire(sent).to(hosted.device)
-            if is_last and targets:
-                return cache, (_losses(cache.feed_each(hosted.module, x)[0], targets),)
-            y = cache.feed(hosted.module, x)
-            if not is_last:
-                y = y.to("cpu", hosted.flat.dtype)
+        if call.revision and not cache.can_rewind:
+            raise RefusedError("not-here", "this model cannot take back drafts")
+        with self._parameters(hosted, call.weights), self._no_grad(), precision(hosted.device):
+            if call.revision:
+                cache.rewind(discard)
+            x = self._decode(call, sent).to(hosted.device)
+            if self.stage + 1 < self._shapes.stages:
+                y = cache.feed(hosted.module, x).to("cpu", hosted.flat.dtype)
                 require_finite(y)
-                return cache, (to_wire(y),)
-            logits = y[0, -1].to("cpu", torch.float32).numpy()
-        require_finite(torch.from_numpy(logits))
-        top = min(TOP_LOGITS, len(logits))
-        tokens = logits.argpartition(-top)[-top:].astype("int32")  # faster than torch.topk
-        return cache, (to_wire(torch.from_numpy(tokens)), to_wire(torch.from_numpy(logits[tokens])))
+                codec = _CODECS.get(call.reply_as)
+                return cache, codec.encode(y.reshape(-1).float()) if codec else (to_wire(y),)
+            feed = cache.feed_each if call.targets or call.drafts else cache.feed
+            logits = feed(hosted.module, x)[0]
+            if call.targets:
+                return cache, (_losses(logits, call.targets),)
+            return cache, _likeliest(logits[-1 - call.drafts :].to("cpu", torch.float32))
 
     def keep(self, hosted: HostedModule) -> None:
         """Copy the trained parameters before a step changes them."""
@@ -93,6 +95,12 @@ class Decoder:
 
     def prune(self, steps: Collection[int]) -> None:
         self.copies = {step: copy for step, copy in self.copies.items() if step in steps}
+
+    def _decode(self, call: FeedCall, sent: Sequence[WireTensor]) -> Tensor:
+        if self.stage == 0 or call.sent_as == "exact":
+            return from_wire(sent[0])
+        values = _CODECS[call.sent_as].decode(sent, call.count * self._shapes.width)
+        return values.view(1, call.count, -1).to(getattr(torch, self._shapes.dtype))
 
     def _copy(self, hosted: HostedModule) -> Tensor:
         flat = hosted.flat.detach()
@@ -110,12 +118,22 @@ class Decoder:
             self.untuned = vector
         return vector
 
-    def _parameters(self, hosted: HostedModule, step: int | None) -> AbstractContextManager[None]:
+    def _parameters(self, hosted: HostedModule, weights: Weights) -> AbstractContextManager[None]:
+        if weights.untuned:
+            return hosted.using(self._untuned(hosted))
+        step = weights.step
         if step is None or step == hosted.version:
             return nullcontext()
         if step not in self.copies:  # the session was opened while that step was being replaced
             raise RefusedError("step-passed", f"the weights of step {step} are gone")
         return hosted.using(self.copies[step])
+
+
+def _likeliest(logits: Tensor) -> tuple[WireTensor, WireTensor]:
+    require_finite(logits)
+    top = min(TOP_LOGITS, logits.size(1))
+    tokens = torch.from_numpy(logits.numpy().argpartition(-top)[:, -top:])  # faster than topk
+    return to_wire(tokens.int().flatten()), to_wire(logits.gather(1, tokens).flatten())
 
 
 def _losses(logits: Tensor, targets: Sequence[int]) -> WireTensor:

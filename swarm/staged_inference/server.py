@@ -6,7 +6,6 @@ import logging
 import weakref
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +15,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.model import LayeredModelSpec
 from murmura.protocols.staged_inference.calls import Call, FeedCall, ReleaseCall, Shapes
+from murmura.protocols.staged_inference.priority import Priority
 from murmura.protocols.staged_inference.sessions import RefusedError, Sessions
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
 from murmura.swarm.data.errors import DataError
@@ -86,6 +86,7 @@ class GenerationServer:
             "" if cache_bytes else "this node was started with `murmura run --no-generate`"
         )
         self._tokens = 0
+        self._priority = Priority()
 
     def status(self) -> dict[str, int]:
         served = self._served
@@ -142,6 +143,7 @@ class GenerationServer:
         if isinstance(call, ReleaseCall):
             if self._served is not None:
                 self._served.sessions.release(peer, call.session)
+                self._reserve(self._served)
             return Answer()
         if self._unavailable:
             raise Refusal("not-here", self._unavailable)
@@ -159,7 +161,11 @@ class GenerationServer:
         served.sessions.hold(
             trio.current_time(), peer, call, step=hosted.version, hosts=hosting.is_host(peer)
         )
-        return Answer()
+        return GENERATE.answer(True)
+
+    def _reserve(self, served: _Served) -> None:
+        until_s = served.sessions.urgent_until_s
+        self._compute.reserve(self._priority.reserve(trio.current_time(), until_s))
 
     def _served_for(self, hosting: Hosting) -> _Served:
         hosted = hosting.hosted
@@ -181,7 +187,9 @@ class GenerationServer:
     ) -> Sequence[WireTensor]:
         shapes = self._shapes
         sessions = served.sessions
-        check_untrusted(tensors, shapes.inputs(call.stage, call.count), shapes.vocabulary)
+        check_untrusted(
+            tensors, shapes.inputs(call.stage, call.count, call.sent_as), shapes.vocabulary
+        )
         if max(call.targets, default=0) >= shapes.vocabulary:
             raise RemoteProtocolError("a target is outside the model's vocabulary")
         if served.size is None:
@@ -190,14 +198,16 @@ class GenerationServer:
         if call.position + call.count > size.context:
             raise Refusal("not-here", f"the model's context is {size.context} tokens")
         session = sessions.begin(peer, call, step=hosted.version, token_bytes=size.token_bytes)
-        feed = partial(served.decoder.feed, untuned=call.weights.untuned, targets=call.targets)
+        run = self._compute.run_urgent if call.urgent else self._compute.run
         cache = None
         try:
-            cache, output = await self._compute.run(
-                feed, hosted, session.cache, call.weights.step, tensors[0]
+            self._reserve(served)
+            cache, output = await run(
+                served.decoder.feed, hosted, session.cache, call, tensors, session.discarded
             )
         finally:
             sessions.finish(trio.current_time(), session, cache)
+            self._reserve(served)
         self._tokens += call.count
         return output
 

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 import numpy as np
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.swarm.calls import WireTensor
+
+_EXPONENT: Final = 0x7F80
 
 
 def check_untrusted(
@@ -21,5 +24,11 @@ def check_untrusted(
         if tensor.spec.dtype == "int32":
             if np.frombuffer(tensor.data, np.uint32).max() >= vocabulary:
                 raise RemoteProtocolError("a token is outside the model's vocabulary")
-        elif not np.isfinite(np.frombuffer(tensor.data, tensor.spec.dtype)).all():
+        elif not _is_finite(tensor):
             raise RemoteProtocolError("a tensor has values that are not finite")
+
+
+def _is_finite(tensor: WireTensor) -> bool:
+    if tensor.spec.dtype == "bfloat16":  # which numpy lacks
+        return bool((np.frombuffer(tensor.data, np.uint16) & _EXPONENT).max() < _EXPONENT)
+    return bool(np.isfinite(np.frombuffer(tensor.data, tensor.spec.dtype)).all())

@@ -54,8 +54,8 @@ class Member:
         self._started.append(self.daemon)
         self.daemon.wait_ready()
 
-    def command(self, *arguments):
-        return command(self.state_dir, *arguments)
+    def command(self, *arguments, stdin=None):
+        return command(self.state_dir, *arguments, stdin=stdin)
 
     def json(self, *arguments):
         return json.loads(self.command(*arguments, "--json").stdout)

@@ -20,11 +20,11 @@ OPTIONS = {
 """The options with which `murmura new` writes each mode."""
 
 
-def command(state_dir, *arguments):
+def command(state_dir, *arguments, stdin=None):
     """Run a command in this process, which has already loaded torch. Raises NodeError."""
     threads = str(torch.get_num_threads())
     runner = CliRunner(env={"MURMURA_STATE_DIR": str(state_dir), "MURMURA_THREADS": threads})
-    done = runner.invoke(cli, list(map(str, arguments)), catch_exceptions=False)
+    done = runner.invoke(cli, list(map(str, arguments)), input=stdin, catch_exceptions=False)
     assert done.exit_code == 0, done.output
     return done
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import logging
 import random
@@ -130,9 +131,10 @@ class Node:
         words = self._words(f"run {self.line} --name {self.name} --nice 0")
         self._execute(words, {})
 
-    async def murmura(self, line: str, seconds: float = _COMMAND_S) -> Process:
+    async def murmura(self, line: str, seconds: float = _COMMAND_S, *, stdin: str = "") -> Process:
         """Run a command, and return its process once it has ended or its time is up."""
         command = Process(self.name, partial(entry.run, self._words(line)))
+        command.stdin = io.StringIO(stdin)
         with trio.move_on_after(seconds):
             await command.ended.wait()
         await command.kill()

@@ -45,6 +45,7 @@ class Process:
         self.layer_s = layer_s
         self.trained_s = 0.0
         """When it last began to train a layer."""
+        self.stdin = io.StringIO()
         self.stdout = ""
         self.stderr = ""
         self.code: int | None = None
@@ -101,9 +102,9 @@ class Scheduler(trio.abc.Instrument):
 
 
 def install() -> None:
-    """Give each process its own environment, output, file locks and module-level locks."""
+    """Give each process its own environment, input, output, file locks and module-level locks."""
     os.environ.__class__ = _Environment
-    sys.stdin = io.StringIO()
+    sys.stdin = _Input()
     sys.stdout = _Output("stdout", sys.stdout)
     sys.stderr = _Output("stderr", sys.stderr)
     fcntl.flock = _flock
@@ -146,6 +147,11 @@ class _LockPerProcess:
 
     def __exit__(self, *_: object) -> None:
         self._locks[CURRENT.get()].release()
+
+
+class _Input(io.StringIO):
+    def readline(self, size: int = -1) -> str:
+        return process.stdin.readline(size) if (process := CURRENT.get()) else ""
 
 
 class _Output(io.TextIOBase):

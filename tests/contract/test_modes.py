@@ -35,6 +35,7 @@ def test_a_run_from_start_to_finish(mode, tmp_path_factory):
         team.start()
         check_status_at_the_end(team)
         check_export_and_eval(team)
+        check_drafts(team)
         with team.fault(SLOW_STEPS):  # so that training leaves the cores to a restarting node
             check_extension(team)
             check_pause(team)
@@ -163,6 +164,18 @@ def check_export_and_eval(team):
             team.export("best", "--best")
     scores = team.owner.json("eval", "--limit", "2", "--no-before")
     assert scores["answers" if team.run.has_conversations else "text"]
+
+
+def check_drafts(team):
+    def chat(*options):
+        greedy = "--temperature", 0, "--max-tokens", 8
+        return team.owner.command("chat", *greedy, *options, stdin="Why?").stdout
+
+    if MODES[team.run.mode].stages(team.run):
+        assert chat("--draft", team.folder / "model") == chat()
+    else:
+        with pytest.raises(NodeError, match="running a pipeline"):
+            chat("--draft", team.folder / "model")
 
 
 def check_extension(team):

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 KIND = KINDS["pipeline, replicas"].with_keys({"training.steps": 40})
 
 
-async def held_by_a_full_disk(world, line):
+async def held_by_a_full_disk(world, line, seconds=60.0):
     """Only the further node's writes fail, as when the first one takes the last free space."""
     (node,) = await Run(world, KIND).start(a="--device cpu,cpu")
     await world.until(lambda: node.step >= 2)
@@ -22,7 +22,7 @@ async def held_by_a_full_disk(world, line):
     world.disks.full.add(further.state_dir)
     await world.until(lambda: further.step >= 6)
     await node.murmura(line, 30.0)
-    await trio.sleep(1200.0)
+    await trio.sleep(seconds)
     assert further.is_running
     assert "keeps the stage on cpu in memory" in node.status()["life"]["delay"]
     return node, further
@@ -49,8 +49,25 @@ def test_a_restart_waits_until_the_further_stage_is_stored(line):
 
 def test_a_stop_ends_the_wait_and_reports_the_loss():
     async def scenario(world):
-        node, further = await held_by_a_full_disk(world, "pause")
+        node, further = await held_by_a_full_disk(world, "pause", 1200.0)
         await node.stop()
         assert node.exit_code == further.exit_code == exit_codes.LOST
+
+    play(scenario)
+
+
+def test_a_device_that_missed_an_amendment_does_not_prevent_an_export():
+    async def scenario(world):
+        run = Run(world, KIND.with_keys({"training.steps": 4}))
+        nodes = a, _, _ = await run.start(a="--device cpu,cpu", b="", c="")
+        await world.until(lambda: all(node.progress.finished for node in nodes))
+        await a.stop()
+        a.start(a.line.replace("cpu,cpu", "cpu"))
+        await world.until(lambda: a.progress.finished)
+        await a.output("amend --steps 6")
+        await world.until(lambda: a.step == 6 and a.progress.finished)
+        await trio.sleep(30.0)
+        await a.stop()
+        assert json.loads(await a.output("export result --json"))["step"] == 6
 
     play(scenario)

@@ -9,6 +9,7 @@ import click
 
 from murmura.node.commands.cli.chosen_node import ChosenNode
 from murmura.node.commands.cli.options import F, FiniteRange, node_options, print_note, run_option
+from murmura.node.errors import NodeError
 from murmura.protocols.shown import shown
 
 if TYPE_CHECKING:
@@ -42,7 +43,13 @@ expert_option = click.option(
 def model_options(function: F) -> F:
     """Add the arguments of `load_source`."""
     model = click.argument("model", required=False, type=click.Path(path_type=Path))
-    return model(run_option(expert_option(compute_options(node_options(function)))))
+    draft = click.option(
+        "--draft",
+        metavar="MODEL",
+        help="For a running pipeline: a small model with the same vocabulary, as a directory or a"
+        " Hub name. It guesses ahead on this machine, so that one trip yields several tokens.",
+    )
+    return model(run_option(expert_option(draft(compute_options(node_options(function))))))
 
 
 def compute_options(function: F) -> F:
@@ -82,8 +89,11 @@ def load_source(
     threads: int | None,
     trust_chat_template: bool,
     node: ChosenNode,
+    draft: str | None = None,
 ) -> Source:
     """Open the model and describe it on stderr. Raises NodeError."""
+    if model is not None and draft is not None:
+        raise click.UsageError("--draft is for the stages of a running pipeline, not for an export")
     settings = load_settings(node, device=device, threads=threads)
     from murmura.node.commands.results.source import open_source
 
@@ -94,9 +104,20 @@ def load_source(
         trust_template=trust_chat_template,
         expert=expert,
     )
+    if draft is not None:
+        source = _drafted(source, draft, settings.config.device)
     click.echo(f"{shown(source.name)}: {shown(source.description)}", err=True)
     if source.model.render is None:
         click.echo("There is no chat format, so the model continues messages as text.", err=True)
     if source.has_unused_template and source.model.render is None:
         click.echo("If you trust the model's source, --trust-chat-template uses its own.", err=True)
     return source
+
+
+def _drafted(source: Source, draft: str, device: str) -> Source:
+    from murmura.node.commands.create.hub import model_on_disk
+    from murmura.node.commands.results.draft import with_draft
+    from murmura.node.commands.results.source import explained_errors
+
+    with explained_errors("load", NodeError("there is not enough memory for the draft model")):
+        return with_draft(source, lambda: Path(model_on_disk(draft)), device, print_note)

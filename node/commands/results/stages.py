@@ -24,6 +24,8 @@ from murmura.swarm.inference.source import Source
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.staged_inference.client import Prediction
 
+_REQUEST_TOKENS: Final = 32 * CHUNK_TOKENS
+"""Fits a control request. The stages work on its chunks concurrently."""
 _SILENCE_S: Final = 30.0
 
 
@@ -35,9 +37,10 @@ class Stages:
     vocabulary: int
     step: int
     """The run's step when it was opened."""
+    takes_drafts: bool = False
 
     def session(self) -> StageSession:
-        return StageSession(self.paths, self.vocabulary)
+        return StageSession(self.paths, self.vocabulary, interactive=True)
 
     @contextmanager
     def holding(self) -> Iterator[int]:
@@ -48,7 +51,7 @@ class Stages:
             while not ended.wait(IDLE_S / 4):
                 session.renew()
 
-        with closing(self.session()) as session:
+        with closing(StageSession(self.paths, self.vocabulary)) as session:
             session.losses([0, 0])
             assert session.step is not None
             threading.Thread(target=renew, daemon=True).start()
@@ -64,6 +67,7 @@ class Stages:
             run.name,
             "through the run's stages, whose hosts can read prompts",
             Path(run.model.folder) if run.model.directory else None,
+            open_verifier=self.session if self.takes_drafts else None,
         )
 
 
@@ -84,7 +88,7 @@ def open_stages(paths: Paths) -> Stages | None:
     model = run.model.located_at(found["folder"]).layered
     assert model is not None
     run = dataclasses.replace(run, model=model)
-    return Stages(paths, run, model.vocabulary, found["step"])
+    return Stages(paths, run, model.vocabulary, found["step"], found.get("drafts", False))
 
 
 class StageSession:
@@ -93,10 +97,17 @@ class StageSession:
     Args:
       step: insist on these weights; see `Stages.holding`.
       untuned: use the pretrained model.
+      interactive: see `GenerationClient.open`.
     """
 
     def __init__(
-        self, paths: Paths, vocabulary: int, *, step: int | None = None, untuned: bool = False
+        self,
+        paths: Paths,
+        vocabulary: int,
+        *,
+        step: int | None = None,
+        untuned: bool = False,
+        interactive: bool = False,
     ) -> None:
         self.step: int | None = None
         """The step of the weights that computed the last logits."""
@@ -106,22 +117,37 @@ class StageSession:
         with ExitStack() as stack:
             self._control = stack.enter_context(open_control(paths))
             self._number = self._control.call(
-                "session_open", timeout_s=_SILENCE_S, step=step, untuned=untuned
+                "session_open",
+                timeout_s=_SILENCE_S,
+                step=step,
+                untuned=untuned,
+                interactive=interactive,
             )
             stack.callback(self._notify, "session_close")
             self._cleanup = stack.pop_all()
 
     def feed(self, tokens: Sequence[int]) -> Tensor:
         """Append tokens and return the logits of the next one, (vocabulary,)."""
-        for start in range(0, max(1, len(tokens)), CHUNK_TOKENS):
-            reply = self._send("session_feed", tokens[start : start + CHUNK_TOKENS])
+        for start in range(0, max(1, len(tokens)), _REQUEST_TOKENS):
+            reply = self._send("session_feed", tokens[start : start + _REQUEST_TOKENS])
         return Prediction(**reply).dense(self._vocabulary)
+
+    def verify(self, tokens: Sequence[int], drafts: Sequence[int], *, discard: int) -> Tensor:
+        """See `Verifier`. A session uses either this or `feed`."""
+        while len(tokens) > _REQUEST_TOKENS:
+            self._send("session_verify", tokens[:_REQUEST_TOKENS], drafts=0, discard=discard)
+            tokens = tokens[_REQUEST_TOKENS:]
+            discard = 0
+        reply = self._send(
+            "session_verify", [*tokens, *drafts], drafts=len(drafts), discard=discard
+        )
+        return Prediction(**reply).rows(self._vocabulary)
 
     def losses(self, tokens: Sequence[int]) -> list[float]:
         """Return the cross entropy of each token but the first. The session must be new."""
         nats = array("f")
-        for start in range(0, len(tokens) - 1, CHUNK_TOKENS):
-            reply = self._send("session_score", tokens[start : start + CHUNK_TOKENS + 1])
+        for start in range(0, len(tokens) - 1, _REQUEST_TOKENS):
+            reply = self._send("session_score", tokens[start : start + _REQUEST_TOKENS + 1])
             nats.frombytes(reply["nats"])
         return nats.tolist()
 
@@ -133,9 +159,13 @@ class StageSession:
         """Free the caches. Never raises: they also expire."""
         self._cleanup.close()
 
-    def _send(self, method: str, tokens: Sequence[int]) -> Any:
+    def _send(self, method: str, tokens: Sequence[int], **params: Any) -> Any:
         reply = self._control.call_patiently(
-            method, silence_s=_SILENCE_S, session=self._number, tokens=" ".join(map(str, tokens))
+            method,
+            silence_s=_SILENCE_S,
+            session=self._number,
+            tokens=" ".join(map(str, tokens)),
+            **params,
         )
         self.step = reply["step"]
         if self._wanted_step not in (None, self.step):

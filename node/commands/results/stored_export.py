@@ -46,6 +46,7 @@ def export_last_run(
     """Export the named or last run from its checkpoints, or return None if it has none."""
     last = addressed_run(paths)
     runs = [run for run in stored_runs(paths.state_dir, also) if run.run_id == last]
+    runs = _without_outdated_devices(runs)
     is_guarded = step is None and not (best or force)
     if is_guarded and runs and (collected := CollectedModel.find(runs[0])):
         return _export_finished(path, runs, options, collected)
@@ -123,6 +124,7 @@ def export_runs(
     abandoned: bool = False,
 ) -> dict[str, Any]:
     """Export from directories of one run, of which the first is this node's."""
+    runs = _without_outdated_devices(runs)
     spec = _only_run(runs)
     from murmura.node.stored.exports.best import export_best  # these load torch
     from murmura.node.stored.exports.checkpoints import export_checkpoints
@@ -176,6 +178,18 @@ def export_runs(
     if store is not None and store.newest().phases != store.active().phases:
         warnings.append("this model is from before the last amendment, which `murmura run` applies")
     return facts | {"warnings": warnings}
+
+
+def _without_outdated_devices(runs: Sequence[StoredRun]) -> list[StoredRun]:
+    """The node of a device that is no longer in use never applies later amendments."""
+    phases = {run.folder: run.spec.phase_id for run in runs if run.spec}
+
+    def is_outdated(folder: Path) -> bool:
+        return any(
+            phases[first] != phases.get(folder) for first in folder.parents if first in phases
+        )
+
+    return [run for run in runs if not is_outdated(run.folder)]
 
 
 def _only_run(runs: Sequence[StoredRun]) -> RunSpec:

@@ -25,6 +25,7 @@ def generation_commands(participation: Participation) -> dict[str, Handler]:
         "stages": _describe,
         "session_open": _open,
         "session_feed": _feed,
+        "session_verify": _verify,
         "session_score": _score,
         "session_renew": _renew,
         "session_close": _close,
@@ -56,6 +57,7 @@ async def _describe(participation: Participation, params: Params) -> dict[str, A
         "step": _client(participation).swarm().step,
         "run": participation.run.canonical_bytes(),
         "folder": str(await trio.Path(model.folder).absolute()),
+        "drafts": True,
     }
 
 
@@ -63,11 +65,24 @@ async def _open(participation: Participation, params: Params) -> int:
     step = params.get("step")
     if not (step is None or (type(step) is int and step >= 0)):
         raise ControlError("bad-params", "step must be a natural number")
-    return _client(participation).open(step=step, untuned=bool(params.get("untuned")))
+    return _client(participation).open(
+        step=step, untuned=bool(params.get("untuned")), interactive=bool(params.get("interactive"))
+    )
 
 
 async def _feed(participation: Participation, params: Params) -> dict[str, Any]:
     return dataclasses.asdict(await _client(participation).feed(_session(params), _tokens(params)))
+
+
+async def _verify(participation: Participation, params: Params) -> dict[str, Any]:
+    drafts = params.get("drafts")
+    discard = params.get("discard")
+    if type(drafts) is not int or type(discard) is not int:
+        raise ControlError("bad-params", "drafts and discard must be integers")
+    prediction = await _client(participation).verify(
+        _session(params), _tokens(params), drafts=drafts, discard=discard
+    )
+    return dataclasses.asdict(prediction)
 
 
 async def _score(participation: Participation, params: Params) -> dict[str, Any]:

@@ -36,6 +36,12 @@ class Cache(Protocol):
     @property
     def nbytes(self) -> int: ...
 
+    @property
+    def can_rewind(self) -> bool: ...
+
+    def rewind(self, count: int) -> None:
+        """Remove the last tokens, which must have been fed since the previous call of this."""
+
     def feed(self, stage: Any, x: Tensor) -> Tensor: ...
 
     def feed_each(self, stage: Any, x: Tensor) -> Tensor:

@@ -3,7 +3,7 @@
 import torch
 
 from murmura.protocols.run import AdamWSpec
-from murmura.protocols.staged_inference.calls import TOP_LOGITS, Shapes
+from murmura.protocols.staged_inference.calls import TOP_LOGITS, FeedCall, Shapes, Weights
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.staged_inference.client import Prediction
@@ -31,7 +31,10 @@ def check(model, whole, *, stages=3, width=None, device="cpu"):
     for start, stop in SPANS:
         sent = [to_wire(TOKENS[:, start:stop])]
         for stage, (module, decoder) in enumerate(zip(hosted, decoders, strict=True)):
-            caches[stage], sent = decoder.feed(module, caches[stage], 0, *sent)
+            call = FeedCall(
+                session=0, stage=stage, weights=Weights(0, 0), position=start, count=stop - start
+            )
+            caches[stage], sent = decoder.feed(module, caches[stage], call, sent)
             assert tuple(each.spec for each in sent) == shapes.outputs(stage, stop - start)
             if start == 0:
                 assert caches[stage].nbytes == stop * decoder.measure(module).token_bytes > 0

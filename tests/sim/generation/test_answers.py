@@ -13,12 +13,12 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.staged_inference.calls import IDLE_S, FeedCall, HoldCall
 from murmura.protocols.staged_inference.route import (
     PATIENCE_S,
-    Feed,
     GenerationError,
     Hold,
     Route,
     Swarm,
     Wait,
+    Wave,
 )
 from murmura.protocols.staged_inference.sessions import RefusedError, Sessions
 
@@ -47,7 +47,8 @@ class Replica:
         if isinstance(call, HoldCall):
             return self.sessions.hold(now_s, client, call, step=self.step, hosts=True)
         session = self.sessions.begin(client, call, step=self.step, token_bytes=1)
-        cache = [*(session.cache or ()), *inputs]
+        cache = session.cache or []
+        cache = [*cache[: len(cache) - session.discarded], *inputs]
         self.sessions.finish(now_s, session, cache)
         assert self.sessions.cache_bytes <= QUOTA
         used = call.weights.step if call.weights.step in self.copies else self.step
@@ -94,15 +95,21 @@ class Client:
     def __init__(self, world, name=b"client"):
         self.world, self.me, self.tokens = world, PeerID(name), []
         self.route = Route(self.me, world.swarm(), world.rng, pinned=True)
+        self.drafts, self.waves = 0, 0
 
-    def feed(self, count):
+    def feed(self, count, drafts=0):
         """Check the prediction after `count` more tokens, and return the step that it used."""
-        world, route, carried = self.world, self.route, None
-        self.tokens += [world.rng.randrange(100) for _ in range(count)]
+        world, route, carried = self.world, self.route, {}
+        if drafts:
+            discard = world.rng.randint(0, self.drafts)
+            del self.tokens[len(self.tokens) - discard :]
+            route.revise(discard)
+        self.drafts = drafts
+        self.tokens += [world.rng.randrange(100) for _ in range(count + drafts)]
         deadline_s = world.now_s + 4 * PATIENCE_S
         while route.position < len(self.tokens):
             assert world.now_s < deadline_s
-            match action := route.next(world.now_s, world.swarm(), len(self.tokens)):
+            match route.next(world.now_s, world.swarm(), len(self.tokens), drafts):
                 case Wait(until_s):
                     assert until_s > world.now_s
                     world.now_s = until_s
@@ -111,18 +118,23 @@ class Client:
                         with suppress(RefusedError):
                             self._call(peer, HoldCall, None, stage=stage)
                             route.held(stage, peer)
-                case Feed(stage, peer, start, size):
-                    x = carried if stage else self.tokens[start : start + size]
-                    with suppress(RefusedError):
-                        carried = self._call(
-                            peer, FeedCall, x, stage=stage, position=start, count=size
-                        )
-                        route.fed(action)
+                case Wave(feeds):
+                    self.waves += 1
+                    for feed in world.rng.sample(feeds, len(feeds)):
+                        with suppress(RefusedError):
+                            self._feed(feed, carried)
         wanted = self.tokens
         for stage in range(STAGES):
             wanted = outputs(stage, route.weights.step, wanted)
-        assert carried[-1] == wanted[-1]
+        assert carried[max(carried)][-1 - drafts :] == wanted[-1 - drafts :]
         return route.weights.step
+
+    def _feed(self, feed, carried):
+        stage, start, end = feed.stage, feed.position, feed.position + feed.count
+        x = carried[stage, end] if stage else self.tokens[start:end]
+        fields = {"position": start, "count": feed.count, "revision": self.route.revision}
+        carried[stage + 1, end] = self._call(feed.peer, FeedCall, x, stage=stage, **fields)
+        self.route.fed(feed)
 
     def _call(self, peer, kind, inputs, **fields):
         call = kind(session=0, weights=self.route.weights, **fields)
@@ -138,7 +150,8 @@ def run_seed(seed):
     clients = [Client(world, name) for name in (b"ann", b"bob", b"cat")]
     for _ in range(40):
         client = world.rng.choice(clients)
-        client.feed(1 if client.tokens else world.rng.choice((1, 20, 140)))
+        drafts = world.rng.randint(1, 4) if client is clients[0] else 0
+        client.feed(1 if client.tokens else world.rng.choice((1, 20, 126, 140)), drafts)
         if world.rng.random() < 0.02:
             world.now_s += IDLE_S
     for replica in world.replicas.values():
@@ -193,3 +206,9 @@ def test_a_stage_without_a_usable_replica_ends_the_answer(code, seconds):
         Client(world).feed(1)
     assert caught.value.busy == (code == "busy")
     assert world.now_s - 1 == pytest.approx(seconds, abs=0.5)
+
+
+def test_the_chunks_of_a_prompt_overlap():
+    client = Client(World(0, step_s=1e3))
+    client.feed(500)
+    assert client.waves == 4 + STAGES - 1

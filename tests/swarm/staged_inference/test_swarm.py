@@ -23,7 +23,7 @@ from murmura.protocols.staged_inference.calls import (
     Weights,
 )
 from murmura.protocols.staged_inference.route import GenerationError
-from murmura.swarm.calls import Caller, CallError
+from murmura.swarm.calls import Answer, Caller, CallError
 from murmura.swarm.data.legacy.sampler import TokenStream
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.pipeline.generation import Generation
@@ -163,7 +163,7 @@ async def test_abandoned_sessions_expire_at_the_client_and_at_the_stages(monkeyp
         swarm.nodes[-1].crash()
         assert total(swarm, "cache_bytes") > 0
         monkeypatch.setattr("murmura.protocols.staged_inference.sessions.IDLE_S", 1.0)
-        monkeypatch.setattr("murmura.swarm.staged_inference.client.IDLE_S", 1.0)
+        monkeypatch.setattr("murmura.swarm.staged_inference.session.IDLE_S", 1.0)
         other = swarm.nodes[0].generation.client
         sessions = [other.open() for _ in range(ANSWERS_MAX)]
         with pytest.raises(GenerationError, match="8 answers"):
@@ -253,3 +253,45 @@ def test_generation_calls_keep_the_form_of_earlier_releases():
     fields = {"kind": "feed", "session": 1, "stage": 0, "position": 0, "count": 1}
     sent = encode_for_peers(FeedCall(weights=Weights(0, 2), **fields))
     assert sent == fields | {"weights": {"term": 0, "step": 2}}
+
+
+async def record_feeds(node, calls, *, is_old=False):
+    async def answer(incoming):
+        if incoming.message["kind"] == "feed":
+            calls.append(incoming.message)
+        reply = await node.generation.server.answer(incoming)
+        return Answer(None, reply.tensors) if is_old else reply
+
+    await answer_with(node, answer)
+
+
+@pytest.mark.slow
+@in_virtual_time
+async def test_activations_are_compressed_and_an_earlier_host_gets_only_keys_that_it_knows():
+    async with generating((0, 1), (1 << 20,) * 2) as (swarm, client):
+        await record_feeds(swarm.nodes[1], calls := [])
+        exact = (await client.feed(client.open(), TEXT)).dense(256)
+        for coding in "bfloat16", "int8":
+            client.shapes = dataclasses.replace(client.shapes, coding=coding)
+            found = await client.feed(client.open(interactive=True), TEXT)
+            assert (calls[-1]["sent_as"], calls[-1]["urgent"]) == (coding, True)
+            assert 0 < (found.dense(256) - exact).norm() < 0.02 * exact.norm()
+        await record_feeds(swarm.nodes[1], calls, is_old=True)
+        check(swarm, await client.feed(client.open(interactive=True), TEXT), step=0)
+        assert calls[-1].keys() == {"kind", "session", "stage", "weights", "position", "count"}
+        with pytest.raises(GenerationError, match="--draft needs a newer release"):
+            await client.verify(client.open(interactive=True), TEXT, drafts=1, discard=0)
+
+
+@in_virtual_time
+async def test_wrong_drafts_are_taken_back_also_after_a_failure():
+    async with generating() as (swarm, client):
+        session = client.open(interactive=True)
+        await client.verify(session, [*TEXT[:4], 1, 2], drafts=3, discard=0)
+        last_stage_in_use(swarm).crash()
+        await client.verify(session, [*TEXT[4:6], 3], drafts=2, discard=2)
+        found = await client.verify(session, TEXT[6:], drafts=3, discard=1)
+        whole = build_stage(swarm.run.model, 1, 0, swarm.run.seed)(torch.tensor([TEXT]))
+        torch.testing.assert_close(found.rows(256), whole[0, -4:].float())
+        with pytest.raises(GenerationError, match="only the drafts"):
+            await client.verify(session, [1], drafts=0, discard=4)
