@@ -32,7 +32,7 @@ _QUESTIONS: Final = (
 
 def measure_drafts(folder: Path, large: Path, small: Path, threads: int) -> dict[str, Any]:
     folder.mkdir()
-    run = run_file(folder, large, lora=1, base_bits=16)
+    run = run_file(folder, large, rank=1, base_bits=32)
     export = folder / "export"
     with finished_run(folder, run, range(STAGES), threads) as (client, _):
         client.ask("export", timeout_s=WAIT_S, path=str(export), dtype="float32")

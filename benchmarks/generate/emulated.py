@@ -20,7 +20,7 @@ if __name__ == "__main__":
     hurry = Path(sys.argv.pop(1))
     seconds = stage_seconds(LAYERS // STAGES, is_last=False, tflops=_TFLOPS)
     mock.patch.object(
-        emulated, "stage_seconds", lambda *_, **__: 0 if hurry.exists() else seconds
+        emulated, "stage_seconds", side_effect=lambda *_, **__: 0 if hurry.exists() else seconds
     ).start()
     emulated.emulate(_TFLOPS)
     main()

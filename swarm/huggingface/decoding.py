@@ -103,7 +103,7 @@ def can_rewind(config: Any) -> bool:
     from transformers.cache_utils import DummyLayer, DynamicLayer, DynamicSlidingWindowLayer
 
     model = MODEL_FOR_CAUSAL_LM_MAPPING.get(type(config), None)
-    if model and not {"cache", "past_key_values"} & {*inspect.signature(model.forward).parameters}:
+    if model and not model._supports_default_dynamic_cache():
         return False
     plain = DynamicLayer, DynamicSlidingWindowLayer, DummyLayer
     return all(type(layer) in plain for layer in DynamicCache(config=config).layers)
