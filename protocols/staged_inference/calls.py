@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, ClassVar, Final, Literal, TypeAlias, cast
 
+from murmura.protocols.activations import flat_specs
 from murmura.protocols.frames import TensorSpec
-from murmura.protocols.pipeline.boundary import encoded_specs
 from murmura.protocols.schema import Natural, Range, SchemaError, Size
 from murmura.protocols.untrusted import decode_untrusted
 
@@ -129,7 +129,7 @@ class Shapes:
         if stage == 0:
             return (TensorSpec("int32", (1, count)),)
         if coding != "exact":
-            return encoded_specs(coding, 1, count, self.width)
+            return flat_specs(coding, count * self.width)
         return (TensorSpec(self.dtype, (1, count, self.width)),)
 
     def outputs(

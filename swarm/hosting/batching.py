@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import Generic, Literal, TypeAlias, TypeVar
 
 T = TypeVar("T", bound="Task")
-Kind: TypeAlias = Literal["ordinary", "urgent", "own"]
+Urgency: TypeAlias = Literal["ordinary", "urgent", "own"]
 
 
 @dataclass(slots=True, eq=False)
@@ -30,7 +30,7 @@ class Task:
     """Tasks with equal keys (call kind, step, sample shape) can be batched. None runs alone."""
     size: int
     """Microbatches, or whatever `BatchQueue.size_max` counts."""
-    kind: Kind = field(default="ordinary", kw_only=True)
+    urgency: Urgency = field(default="ordinary", kw_only=True)
 
 
 class BatchQueue(Generic[T]):
@@ -66,8 +66,8 @@ class BatchQueue(Generic[T]):
         """
         if not self._tasks:
             return []
-        if is_reserved and all(task.kind != "own" for task in self._tasks):
-            urgent = [task for task in self._tasks if task.kind == "urgent"][:1]
+        if is_reserved and all(task.urgency != "own" for task in self._tasks):
+            urgent = [task for task in self._tasks if task.urgency == "urgent"][:1]
             for task in urgent:
                 self._tasks.remove(task)
             return urgent

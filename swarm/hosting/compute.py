@@ -28,7 +28,7 @@ import trio
 
 from murmura.protocols.earlier_names import formerly
 from murmura.protocols.errors import LocalProtocolError
-from murmura.swarm.hosting.batching import BatchQueue, Kind, Task
+from murmura.swarm.hosting.batching import BatchQueue, Task, Urgency
 from murmura.swarm.hosting.errors import BusyError, ClosedError, StepInterruptedError
 from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
@@ -167,7 +167,7 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
     async def run_urgent(self, fn: Callable[..., Result], *args: Any) -> Result:
         """Like `run`, but ahead of other tasks while the thread is reserved."""
         call = functools.partial(fn, *args)
-        return cast("Result", await self._submit(_alone, call, kind="urgent"))
+        return cast("Result", await self._submit(_alone, call, urgency="urgent"))
 
     async def run_own(self, fn: Callable[..., Result], *args: Any) -> Result:
         """Like `run`, for the node's own few jobs, which a queue full of peers' calls must not block.
@@ -177,7 +177,7 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
         """
         call = functools.partial(fn, *args)
         with suppress(StepInterruptedError):
-            return cast("Result", await self._submit(_alone, call, kind="own"))
+            return cast("Result", await self._submit(_alone, call, urgency="own"))
         log.info("computation interrupted: thread=%s", self._thread.name)
         self.interrupted.set()
         await self._exited.wait()
@@ -209,15 +209,15 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
         key: object = None,
         size: int = 1,
         on_value: Callable[[], None] | None = None,
-        kind: Kind = "ordinary",
+        urgency: Urgency = "ordinary",
     ) -> Any:
         await trio.lowlevel.checkpoint_if_cancelled()
         waiter = trio.lowlevel.current_task()
-        job = _Job(key, size, work, item, waiter, on_value, time.perf_counter(), kind=kind)
+        job = _Job(key, size, work, item, waiter, on_value, time.perf_counter(), urgency=urgency)
         with self._changed:
             if self._closed or self._trio is None:
                 raise ClosedError("the compute thread is not running; its log says why")
-            if not self._queue.add(job, bounded=kind != "own"):
+            if not self._queue.add(job, bounded=urgency != "own"):
                 self.stats.refused += 1
                 raise BusyError("the queue of the compute thread is full")
             self._changed.notify()

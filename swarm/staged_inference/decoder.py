@@ -12,7 +12,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from murmura.protocols.pipeline.boundary import BLOCK
+from murmura.protocols.activations import BLOCK
 from murmura.protocols.run.model import LayeredModelSpec
 from murmura.protocols.staged_inference.calls import TOP_LOGITS, FeedCall, Shapes, Weights
 from murmura.protocols.staged_inference.sessions import RefusedError

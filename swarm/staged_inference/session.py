@@ -229,7 +229,7 @@ class ClientSession:
             if reply.message and self._is_interactive:
                 self._interactive_hosts.add(peer)
             elif self._route.revision:
-                raise CallError(peer, "bad-request", "--draft needs a newer release on this host")
+                raise CallError(peer, "bad-request", "drafts need a newer release on this host")
             self._route.held(stage, peer)
         except CALL_FAILURES as error:
             self._failed(peer, error)

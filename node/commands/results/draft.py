@@ -39,7 +39,7 @@ def with_draft(
     config = open_config(source.folder)
     _require_rewinding(config, "the run's model", "omit --draft")
     small = open_model(locate(), device)
-    if not isinstance(small, TokenTextModel) or not _share_tokens(source.folder, small):
+    if small.tokenizer is None or not _share_tokens(source.folder, small):
         raise ConfigError("the draft model's vocabulary differs from the run's", _SAME_FAMILY)
     network: Any = small.module.network
     _require_rewinding(network.config, "the draft model", "choose one with attention layers only")

@@ -74,7 +74,8 @@ def _main(wanted: str) -> None:
     for device in find_devices(wanted):
         with suppress(RuntimeError):  # a broken GPU will not be used
             if device != "cpu":
-                sizes[device] = free_bytes(device)
+                index = device.partition(":")[2]
+                sizes[f"cuda:{index}" if index else device] = free_bytes(device)
     sys.stdout.write("\n" + json.dumps(sizes))
 
 

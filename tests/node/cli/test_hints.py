@@ -23,6 +23,7 @@ PREFIX = r"`|<code>|bin/|\$[ (]|&& |-- |: |then |exec \w+ |timeout \d+ |=\S+ "
 LINE = r"murmura ((?:[a-z]|--)[^`<>|;&#)\n]*)"
 
 SHOWN_BY = {
+    "node/commands/results/draft.py": ["chat", "serve"],
     "node/daemon/amendments/": ["run"],
     "node/daemon/completion/": ["run"],
     "node/daemon/files/": ["run"],

@@ -77,8 +77,8 @@ def test_every_task_is_taken_once_the_oldest_first_and_no_kind_is_reordered(
 def test_a_reservation_holds_back_all_but_urgent_tasks_until_the_node_has_work_of_its_own() -> None:
     queue = BatchQueue[Task](tasks_max=4, size_max=1)
     queue.add(microbatch := Task("forward", 1))
-    queue.add(token := Task(None, 1, kind="urgent"))
+    queue.add(token := Task(None, 1, urgency="urgent"))
     assert [queue.take(is_reserved=True) for _ in range(2)] == [[token], []]
-    queue.add(step := Task(None, 1, kind="own"))
+    queue.add(step := Task(None, 1, urgency="own"))
     queue.add(token)
     assert [queue.take(is_reserved=True) for _ in range(3)] == [[microbatch], [step], [token]]

@@ -279,7 +279,7 @@ async def test_activations_are_compressed_and_an_earlier_host_gets_only_keys_tha
         await record_feeds(swarm.nodes[1], calls, is_old=True)
         check(swarm, await client.feed(client.open(interactive=True), TEXT), step=0)
         assert calls[-1].keys() == {"kind", "session", "stage", "weights", "position", "count"}
-        with pytest.raises(GenerationError, match="--draft needs a newer release"):
+        with pytest.raises(GenerationError, match="drafts need a newer release"):
             await client.verify(client.open(interactive=True), TEXT, drafts=1, discard=0)
 
 
