@@ -35,6 +35,8 @@ _REASONING_TOKENS: Final = 512
 _FIRST_ROWS: Final = 3
 """Few enough for a short run, and their time shows how many more fit."""
 _SECONDS_MIN: Final = 2.0
+_GRACE_S: Final = 4.0
+"""Questions that have begun may end this late, so that their time is not wasted."""
 
 
 def expected_words() -> dict[str, list[str]]:
@@ -87,8 +89,10 @@ def seconds_for(run: RunSpec, training_s: float, spent_s: float = 0.0) -> float:
     Args:
       spent_s: what the score of its own rows has taken.
     """
-    seconds = min(SCORE_PART_S_MAX, score_share(run) * training_s - spent_s)
-    return seconds if seconds >= _SECONDS_MIN and has_weights(Path(run.model.folder)) else 0.0
+    score_s = score_share(run) * training_s
+    if score_s < _SECONDS_MIN or not has_weights(Path(run.model.folder)):
+        return 0.0
+    return min(SCORE_PART_S_MAX, max(_SECONDS_MIN, score_s - spent_s))
 
 
 def sampled_general(
@@ -96,11 +100,12 @@ def sampled_general(
 ) -> GeneralScore | None:
     """Ask both models the same questions, up to `rows` at once. None if there is time for none."""
     deadline_s = time.monotonic() + seconds
+    limit_s = deadline_s + _GRACE_S
     known: list[tuple[bool, bool]] = []
     count = _FIRST_ROWS
     while count > 0 and (chosen := questions[len(known) :][: min(count, rows)]):
         began_s = time.monotonic()
-        if not ((old := before(chosen, deadline_s)) and (new := after(chosen, deadline_s))):
+        if not ((old := before(chosen, limit_s)) and (new := after(chosen, limit_s))):
             break
         known += zip(map(is_known, chosen, old), map(is_known, chosen, new), strict=True)
         if len(known) >= rows and not general_score(known).known_before:  # nothing to lose

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import importlib
 import logging
 import os
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final, cast
 
+from murmura.protocols.errors import DataError
 from murmura.swarm.model_files.extra import needs_extra
 
 _KERNELS: Final = "USE_HUB_KERNELS"
@@ -59,3 +61,9 @@ def offline() -> Iterator[None]:
                 os.environ.pop(_KERNELS, None)
             else:
                 os.environ[_KERNELS] = kernels
+
+
+def import_libraries() -> None:
+    """Spend the seconds that building the first model would, while other work waits for files."""
+    with suppress(DataError), offline():  # whatever needs a missing library reports it
+        importlib.import_module("transformers.modeling_utils")

@@ -40,7 +40,7 @@ def draft_run(choices: Choices, found: Findings, layers: tuple[int, ...] = ()) -
             seconds = _pipeline_seconds(draft, choices, found)
         else:
             seconds = _seconds_alone(design, choices, found)
-        seconds += watching_seconds(draft.run(), seconds)
+        seconds += watching_seconds(draft.run(), seconds, max(1, choices.stages))
         if seconds <= _OVERRUN_MAX * asked_s:
             return draft
         choices = replace(choices, hours=choices.hours / (seconds / asked_s))

@@ -5,9 +5,10 @@ from __future__ import annotations
 import functools
 import shutil
 import tempfile
+import threading
 import weakref
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -37,7 +38,14 @@ from murmura.swarm.huggingface.mixture import configured_balance, mixture_of
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.extra import needs_extra, quietly
-from murmura.swarm.model_files.folder import GGUF_SUFFIX, is_partial, list_version, weight_files
+from murmura.swarm.model_files.folder import (
+    GGUF_SUFFIX,
+    files_in,
+    is_partial,
+    list_version,
+    weight_files,
+)
+from murmura.swarm.model_files.offline import import_libraries
 from murmura.swarm.models.cut import cut_for
 from murmura.swarm.planning.tables import Commented
 
@@ -68,6 +76,8 @@ class ModelFolder:
         )
         if origin is None and is_partial(path):
             raise DataError(f"{path} has only some stages' weights: name a complete model")
+        threading.Thread(target=_hash_ahead, args=(path,), daemon=True).start()
+        import_libraries()
         with needs_extra(), quietly():  # the library would advise how to use an encoder
             self.spec, self.has_weights = self._describe(choices)
         if not choices.size:
@@ -132,6 +142,12 @@ class ModelFolder:
     @functools.cached_property
     def _stored_dtype(self) -> str:
         return stored_dtype(weight_files(self.path))
+
+
+def _hash_ahead(path: Path) -> None:
+    """`describe` finds the hashes in the cache, or meets the same error and reports it."""
+    with suppress(DataError, OSError):
+        files_in(path, list_version(path))
 
 
 def _without_weights(choices: Choices, say: Callable[[str], None]) -> ModelFolder | None:

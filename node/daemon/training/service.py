@@ -64,6 +64,7 @@ from murmura.swarm.mode import (
 from murmura.swarm.mode_info import merge_of
 from murmura.swarm.model_files.cache_folder import QUANTIZED, caching, clear_cache
 from murmura.swarm.model_files.folder import is_gguf
+from murmura.swarm.model_files.offline import import_libraries
 from murmura.swarm.recutting import Recutter, Recutting
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
 
@@ -201,6 +202,10 @@ class TrainingService:
             nursery.start_soon(
                 self._ending.run, lambda: not (loaded.is_set() or self._files.problem)
             )
+            if run.model.directory:
+                nursery.start_soon(
+                    partial(trio.to_thread.run_sync, import_libraries, abandon_on_cancel=True)
+                )
             try:
                 await self._files.fetch(resources.codec)
                 nursery.start_soon(self._files.give)

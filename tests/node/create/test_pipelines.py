@@ -13,6 +13,7 @@ from murmura.node.commands.cli.options import Speeds
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.drafting import draft_run
 from murmura.node.commands.create.fitting import Fitter, Setup
+from murmura.node.commands.create.job_time import duration_advice
 from murmura.node.commands.create.link import adapted_to_link, with_activations
 from murmura.node.stored.forecast.memory import Memory
 from murmura.node.stored.forecast.plan import plan_for
@@ -95,15 +96,25 @@ def test_any_text_gives_speeds_or_a_usage_error(text):
     assert all(0 < speed < math.inf for speed in speeds)
 
 
-def test_the_run_file_states_the_time_that_plan_forecasts():
+def test_new_states_the_time_that_plan_forecasts():
     given = choices(upload=5e6 / 8, tflops=(10, 20, 30), tokens=10**7)
     draft = adapted_to_link(draft_run(given, FOUND), given, FOUND, print)
     plan = plan_for(draft.run(), given.hardware(FOUND.cores), 3)
-    assert f"# about {duration(plan.seconds)} on 3 machines" in draft.text()
+    (line,) = duration_advice(draft.run(), given)
+    assert f"about {duration(plan.job_seconds)} on 3 machines" in line
 
 
 @pytest.mark.parametrize("mbit", [0, 1, 1000])
 def test_a_pipeline_fits_in_its_hours_with_its_transfers(mbit):
     given = choices(upload=mbit * 1e6 / 8, tflops=(30,), hours=10)
     run = adapted_to_link(draft_run(given, FOUND), given, FOUND, print).run()
-    assert 9 < plan_for(run, given.hardware(FOUND.cores), 3).seconds / 3600 <= 10.1
+    assert 9 < plan_for(run, given.hardware(FOUND.cores), 3).job_seconds / 3600 <= 10.1
+
+
+def test_a_short_pipeline_makes_up_for_its_fewer_steps_with_its_rate():
+    whole = dataclasses.replace(choices(tokens=96 * 512), stages=0)
+    alone, staged = (
+        draft_run(dataclasses.replace(whole, stages=stages), FOUND).run() for stages in (0, 2)
+    )
+    assert (alone.training.batch, staged.training.batch) == (1, 4)
+    assert staged.optimizer.lr / alone.optimizer.lr == pytest.approx(2, rel=0.05)

@@ -1,13 +1,15 @@
 """Questions from a corpus, their answers in batches, and the sample that a run takes."""
 
+import itertools
 import math
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import torch
 
 from murmura.protocols.answers import Score
-from murmura.swarm.answers import sampled
+from murmura.swarm.answers import asking, sampled
 from murmura.swarm.answers.asking import ask_in_turn, ask_together, batches_of
 from murmura.swarm.answers.questions import Question, conversations, questions_in, reply_text
 from murmura.swarm.huggingface.codec import TokenCodec
@@ -125,3 +127,11 @@ def test_the_sample_takes_at_most_three_percent_and_covers_both_splits(score):
 
 def test_without_time_for_a_row_there_is_no_score(score):
     assert score(1)[0] is None
+
+
+@pytest.mark.parametrize(("expected", "tokens"), [(0, 51), (40, 51), (100, 8)])
+def test_answers_that_cannot_end_in_time_are_given_up_early(monkeypatch, expected, tokens):
+    clock = itertools.count(11)  # the prompt takes ten seconds, and a token one
+    monkeypatch.setattr(asking, "time", SimpleNamespace(monotonic=lambda: next(clock)))
+    pace = asking.Pace(expected, deadline_s=60)
+    assert next(count for count in itertools.count(1) if pace.advance()) == tokens

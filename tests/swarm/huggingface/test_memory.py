@@ -202,3 +202,17 @@ def test_an_export_streams_and_replaces_the_previous_one_only_if_complete(tmp_pa
     with pytest.raises(DataError, match="overflow"):
         save_folder(out, spec, parameters, ABOUT, dtype="float16")
     torch.testing.assert_close(library(out).state_dict(), module.network.state_dict())
+
+
+def test_ample_memory_holds_a_16_bit_base_in_float32_with_the_same_gradient(tmp_path):
+    spec, _ = describe(published("smollm2", tmp_path, tie_word_embeddings=True), rank=4, files=2)
+    spec = dataclasses.replace(spec, base_bits=16)
+    module = perturbed(build(spec, whole(spec), 0))
+    names, (expected, _) = list(dict(module.named_parameters())), gradients(module)
+    for times, stays_narrow in ((7, True), (8, False)):
+        module.use_spare_memory(times * frozen_bytes(spec, whole(spec)))
+        assert any(isinstance(p, FrozenWeight) for p in module.parameters()) == stays_narrow
+    assert list(dict(module.named_parameters())) == names  # a tied head is listed once
+    torch.testing.assert_close(gradients(module)[0], expected)
+    for other in ({"base_bits": 4}, {"parameters": 10**9}):
+        assert not footprint.widened_bytes(dataclasses.replace(spec, **other), whole(spec))
