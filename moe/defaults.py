@@ -13,7 +13,7 @@ from murmura.swarm.planning.tables import Commented, ModeTable, Table, Workload,
 
 _BYTE_EXPERTS: Final = 8
 _AVERAGE_EVERY: Final = 8
-_OVERLAP_FLOPS_MIN: Final = 5e8
+_OVERLAP_FLOPS_MIN: Final = 5e9
 """Per layer and step. Below it, the further calls take longer than the computation that they hide."""
 _STATE_BYTES: Final = 12
 """Per parameter of a backup: the weight and two moments."""
@@ -51,6 +51,7 @@ def _model_experts(model: HuggingFaceSpec, tokens: float) -> Table:
         "hidden": expert_hidden(model),
         "activations": Commented("int8", 'half the traffic of "bfloat16"'),
         "microbatches": microbatches,
+        "keep_activations": Commented(True, "hosts with spare memory do not recompute them"),
     }
 
 

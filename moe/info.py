@@ -72,7 +72,7 @@ def _unused_settings(run: RunSpec) -> UnusedSettings:
     if run.model.has_tokenizer:
         yield "moe", _BYTE_MODEL_KEYS, "with a Hugging Face model"
     else:
-        yield "moe", ("activations", "microbatches"), "with the byte model"
+        yield "moe", ("activations", "microbatches", "keep_activations"), "with the byte model"
     if spec.recipe:
         yield "moe", ("average_share",), "with a recipe"
     if spec.router != "compete":

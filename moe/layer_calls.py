@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import trio
@@ -43,6 +43,7 @@ class Exchange:
     rows: Rows
     result: Result | None = None
     versions: Sequence[int] = ()
+    ticket: int = 0
     error: Exception | None = None
     """A failure of this node's own experts that waiting would not end. A peer is not believed."""
     refusal: str = ""
@@ -88,6 +89,7 @@ class LayerCalls:
         try:
             reply, exchange.result = await self.local.apply(exchange.call, exchange.rows)
             exchange.versions = reply.versions
+            exchange.ticket = reply.ticket
         except Refusal as refusal:
             if refusal.reply.code == "diverged":
                 exchange.error = NonFiniteError("an expert has diverged")
@@ -120,16 +122,28 @@ class LayerCalls:
 
     async def _ask(self, exchange: Exchange, wires: Sequence[WireTensor]) -> None:
         caller = self.resources.caller
-        answer = await LAYER.exchange(
-            caller, exchange.host, exchange.call, wires, timeout_s=self.deadline_s
-        )
+        answer = await self._send(exchange.host, exchange.call, wires)
         with caller.guard.blaming(exchange.host):
             exchange.result = await self.resources.codec.run_own(
                 self._result_untrusted, exchange, wires, answer
             )
         exchange.versions = answer.message.versions
+        exchange.ticket = answer.message.ticket
         for uid in self._uids(exchange):
             self.withholding.responded(uid, exchange.host)
+
+    async def _send(
+        self, host: PeerID, call: LayerCall, wires: Sequence[WireTensor]
+    ) -> Response[LayerReply]:
+        """With a ticket, send the input only if the host no longer has it."""
+        body = self.local.codec.gradient_of(wires) if call.ticket else wires
+        caller = self.resources.caller
+        try:
+            return await LAYER.exchange(caller, host, call, body, timeout_s=self.deadline_s)
+        except CallError as error:
+            if not call.ticket or error.code != "input-gone":
+                raise
+        return await self._send(host, replace(call, ticket=0), wires)
 
     def _result_untrusted(
         self, exchange: Exchange, wires: Sequence[WireTensor], answer: Response[LayerReply]

@@ -7,7 +7,7 @@ until a failed host's experts are adopted, so the nodes compute what the exporte
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -15,9 +15,11 @@ import torch
 import trio
 from torch import Tensor
 
+from murmura.moe.huggingface.layer import Tickets
 from murmura.moe.huggingface.rows import Result, Rows
 from murmura.moe.layer import LayerStats
 from murmura.moe.layer_calls import Exchange, LayerCalls
+from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.layer_calls import BackwardPass, LayerCall, Microbatch
 from murmura.swarm.hosting.errors import NonFiniteError, StepInterruptedError
 from murmura.swarm.hosting.finite import largest_of
@@ -33,6 +35,7 @@ class _Pass:
     rows: Rows
     versions: dict[int, int]
     """Of the experts in the forward pass, by their index."""
+    tickets: Tickets | None
     microbatch: Microbatch | None = None
     """None in a forward pass."""
 
@@ -53,20 +56,31 @@ class LayerClient:
         self.waiting_for = ""
         """Names a host whose refusal holds up a pass. Any thread may read it."""
 
-    def forward(self, layer: int, rows: Rows) -> tuple[Tensor, dict[int, int]]:
-        """Return the weighted sum of the outputs (R, C), and the `versions` for `backward`."""
+    def forward(
+        self, layer: int, rows: Rows, tickets: Tickets | None = None
+    ) -> tuple[Tensor, dict[int, int]]:
+        """Return the weighted sum of the outputs (R, C), and the `versions` for `backward`.
+
+        Args:
+          tickets: is filled for `backward`. Hosts keep nothing without it.
+        """
         loads = self.stats[layer].loads
         counts = rows.choices.flatten().bincount().tolist()
         for uid, count in zip(self._calls.local.uids[layer], counts, strict=False):
             loads[uid] = loads.get(uid, 0) + count
-        work = _Pass(layer, rows, {})
+        work = _Pass(layer, rows, {}, tickets if self._calls.local.keeps_activations else None)
         return self._complete(work)[0], work.versions
 
     def backward(
-        self, layer: int, rows: Rows, versions: dict[int, int], microbatch: Microbatch
+        self,
+        layer: int,
+        rows: Rows,
+        versions: dict[int, int],
+        microbatch: Microbatch,
+        tickets: Tickets | None = None,
     ) -> tuple[Tensor, Tensor]:
         """Train the experts, and return the gradients of `rows.x` and `rows.weights`."""
-        return self._complete(_Pass(layer, rows, versions, microbatch))
+        return self._complete(_Pass(layer, rows, versions, tickets, microbatch))
 
     def _complete(self, work: _Pass) -> tuple[Tensor, Tensor]:
         values = torch.zeros_like(work.rows.x)
@@ -95,6 +109,9 @@ class LayerClient:
                     raise exchange.error
                 if exchange.result is not None:
                     advance()
+                    if exchange.call.keep and work.tickets is not None:
+                        key = _share(exchange.host, pending.intersection(exchange.call.experts))
+                        work.tickets[key] = exchange.ticket
                     pending -= set(exchange.call.experts)
                     work.versions.update(zip(exchange.call.experts, exchange.versions, strict=True))
                     yield index, exchange.result
@@ -113,7 +130,16 @@ class LayerClient:
             if work.microbatch is not None:
                 versions = tuple(work.versions.get(expert, 0) for expert in generations)
                 backward = BackwardPass(work.microbatch, versions)
-            call = LayerCall(work.layer, tuple(generations), tuple(generations.values()), backward)
+            call = LayerCall(
+                work.layer,
+                tuple(generations),
+                tuple(generations.values()),
+                backward,
+                keep=backward is None and work.tickets is not None,
+                ticket=work.tickets.pop(_share(host, wanted), 0)
+                if backward and work.tickets
+                else 0,
+            )
             index, rows = work.rows.restricted(torch.isin(work.rows.choices, torch.tensor(wanted)))
             yield index, Exchange(host, call, rows)
 
@@ -123,3 +149,8 @@ class LayerClient:
         check_interrupt()
         mark_waiting()
         self._bridge.call(trio.sleep, _RETRY_S)
+
+
+def _share(host: PeerID, experts: Iterable[int]) -> Hashable:
+    """Identify the rows of a call, which change if experts move between the two passes."""
+    return host, frozenset(experts)

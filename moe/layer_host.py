@@ -8,34 +8,36 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 import torch
 from torch import Tensor
 
+from murmura.moe.huggingface.expert_pass import ExpertPass
 from murmura.moe.huggingface.rows import Result, RowCodec, Rows
+from murmura.moe.kept_passes import KeptPasses
 from murmura.moe.rpcs import LAYER
 from murmura.moe.server import Expert, ExpertServer, as_refusals
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.moe.layer_calls import BackwardPass, LayerCall, LayerReply, Microbatch
+from murmura.protocols.moe.layer_calls import LayerCall, LayerReply, Microbatch
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.device import precision
 from murmura.swarm.hosting.errors import StepInterruptedError
-from murmura.swarm.hosting.finite import require_finite
 from murmura.swarm.hosting.memory import is_device_full
-from murmura.swarm.hosting.module import GRADIENT_MAX
+from murmura.swarm.hosting.module import GRADIENT_MAX, HostedModule
 from murmura.swarm.hosting.schedule import learning_rate
 
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
+Experts: TypeAlias = Mapping[int, Expert]
+"""Those of a call, by their index and in its order."""
 
 _ROUNDING: Final = 1e-6
 """A microbatch that takes several calls counts in fractions of sequences."""
@@ -59,6 +61,8 @@ class LayerHost:
         self._compute = compute
         self._is_faulty = is_faulty
         self.codec = RowCodec(self._spec, model.width)
+        self.keeps_activations = self._spec.keep_activations
+        self.kept = KeptPasses(compute.spare_bytes, life_s=run.deadlines.ceiling_s)
         self.uids = [tuple(grid.uids()) for grid in self._spec.grids(model.layers)]
         """By layer and index."""
 
@@ -74,7 +78,7 @@ class LayerHost:
             weightless = Microbatch(sequences=0.0, step=0)
             call = replace(call, backward=replace(call.backward, microbatch=weightless))
         try:
-            return await self._queue(self._answer, call, incoming.tensors)
+            return await self._queue(self._answer, call, incoming.peer, incoming.tensors)
         except RuntimeError as error:
             if not is_device_full(error):
                 raise
@@ -85,58 +89,75 @@ class LayerHost:
         """Handle this node's own call, without encoding. Raises Refusal, torch.OutOfMemoryError."""
         return await self._queue(self._apply, call, rows)
 
-    async def _queue(self, work: Callable[..., T], call: LayerCall, body: object) -> T:
-        experts = [
-            self._server.find(self.uids[call.layer][index], generation)
+    async def _queue(self, work: Callable[..., T], call: LayerCall, *body: object) -> T:
+        experts = {
+            index: self._server.find(self.uids[call.layer][index], generation)
             for index, generation in zip(call.experts, call.generations, strict=True)
-        ]
+        }
         try:
             with as_refusals():
-                return await self._compute.run(work, experts, call, body)
+                return await self._compute.run(work, experts, call, *body)
         except StepInterruptedError as error:
             raise Refusal("draining", "this node is shutting down") from error
+        except RuntimeError as error:
+            if is_device_full(error):
+                with as_refusals():
+                    await self._compute.run_own(self.kept.clear)
+            raise
 
     # --- on the compute thread ---
 
     def _answer(
-        self, experts: Sequence[Expert], call: LayerCall, wires: Sequence[WireTensor]
+        self, experts: Experts, call: LayerCall, peer: PeerID, wires: Sequence[WireTensor]
     ) -> Answer:
-        reply, result = self._apply(experts, call, self.codec.rows_untrusted(wires, call))
+        grad_y: Tensor | None
+        if call.ticket:
+            if (work := self._take(experts, call, peer)) is None:
+                raise Refusal("input-gone", "this node has not kept that forward pass")
+            grad_y = self.codec.values_untrusted(wires, work.row_count)
+        else:
+            rows = self.codec.rows_untrusted(wires, call)
+            work, grad_y = ExpertPass(_modules(experts), rows), rows.grad_y
+        if grad_y is None:
+            reply, result = self._forward(work, call, peer)
+        else:
+            reply, result = self._backward(experts, work, call, grad_y)
         return LAYER.answer(reply, self.codec.encode_result(result))
 
-    def _apply(
-        self, experts: Sequence[Expert], call: LayerCall, rows: Rows
-    ) -> tuple[LayerReply, Result]:
-        if call.backward is None:
-            result = _forward(experts, rows)
-        else:
-            result = self._backward(experts, rows, call.backward)
-            for expert in () if self._server.is_final else experts:
-                if expert.sequences >= self._run.training.batch - _ROUNDING:
-                    self._step(expert, call.backward.microbatch.step)
-        return LayerReply(tuple(expert.hosted.version for expert in experts)), result
+    def _apply(self, experts: Experts, call: LayerCall, rows: Rows) -> tuple[LayerReply, Result]:
+        work = self._take(experts, call, None) or ExpertPass(_modules(experts), rows)
+        if rows.grad_y is None:
+            return self._forward(work, call, None)
+        return self._backward(experts, work, call, rows.grad_y)
 
-    def _backward(self, experts: Sequence[Expert], rows: Rows, backward: BackwardPass) -> Result:
-        """Recompute the forward pass. A stale gradient is passed on, but trains no expert."""
-        assert rows.grad_y is not None
-        device = experts[0].hosted.device
-        x = rows.x.to(device)
-        weights = rows.weights.to(device)
-        grad_y = rows.grad_y.to(device)
-        grad_x = torch.zeros_like(x)
-        grad_weights = torch.zeros_like(weights)
-        versions = dict(zip((expert.uid for expert in experts), backward.versions, strict=True))
-        for expert, index, slots in _assigned(experts, rows):
-            inputs = [x[index].requires_grad_(), weights[index, slots].requires_grad_()]
-            of_x, of_weights, *of_parameters = torch.autograd.grad(
-                _weighted(expert, *inputs), [*inputs, *expert.hosted.weights], grad_y[index]
-            )
-            grad_x.index_add_(0, index, of_x)
-            grad_weights[index, slots] = of_weights
-            if self._server.admits_gradient(expert, expert.epoch, versions[expert.uid]):
-                self._accumulate(expert, of_parameters, backward.microbatch)
-        require_finite(grad_x, grad_weights)
-        return Result(grad_x.cpu(), grad_weights.cpu())
+    def _take(self, experts: Experts, call: LayerCall, caller: PeerID | None) -> ExpertPass | None:
+        work = self.kept.take(caller, call.ticket)
+        return work if work is not None and work.experts == _modules(experts) else None
+
+    def _forward(
+        self, work: ExpertPass, call: LayerCall, caller: PeerID | None
+    ) -> tuple[LayerReply, Result]:
+        self.kept.expire()
+        byte_count = work.kept_bytes(self._spec.hidden)
+        keeps = call.keep and self.kept.has_room(byte_count, work.experts[call.experts[0]].device)
+        result = work.forward(keeps=keeps)
+        ticket = self.kept.add(caller, work, byte_count) if keeps else 0
+        return LayerReply(_versions(work, call), ticket), result
+
+    def _backward(
+        self, experts: Experts, work: ExpertPass, call: LayerCall, grad_y: Tensor
+    ) -> tuple[LayerReply, Result]:
+        """A stale gradient is passed on, but trains no expert."""
+        assert call.backward is not None
+        microbatch = call.backward.microbatch
+        result, gradients = work.backward(grad_y)
+        for (index, expert), version in zip(experts.items(), call.backward.versions, strict=True):
+            if self._server.admits_gradient(expert, expert.epoch, version):
+                self._accumulate(expert, gradients.pop(index, ()), microbatch)
+            is_due = expert.sequences >= self._run.training.batch - _ROUNDING
+            if is_due and not self._server.is_final:
+                self._step(expert, microbatch.step)
+        return LayerReply(_versions(work, call)), result
 
     def _accumulate(
         self, expert: Expert, gradients: Sequence[Tensor], microbatch: Microbatch
@@ -149,7 +170,8 @@ class LayerHost:
             return
         if length > limit:
             gradients = [gradient * (limit / length) for gradient in gradients]
-        expert.hosted.accumulate(gradients)
+        if gradients:
+            expert.hosted.accumulate(gradients)
         expert.sequences += sequences
 
     def _step(self, expert: Expert, step: int) -> None:
@@ -160,27 +182,9 @@ class LayerHost:
         expert.stats.steps += 1
 
 
-@torch.no_grad()
-def _forward(experts: Sequence[Expert], rows: Rows) -> Result:
-    device = experts[0].hosted.device
-    x = rows.x.to(device)
-    weights = rows.weights.to(device)
-    y = torch.zeros_like(x)
-    for expert, index, slots in _assigned(experts, rows):
-        if len(index):
-            y.index_add_(0, index, _weighted(expert, x[index], weights[index, slots]))
-    require_finite(y)
-    return Result(y.cpu())
+def _modules(experts: Experts) -> dict[int, HostedModule]:
+    return {index: expert.hosted for index, expert in experts.items()}
 
 
-def _assigned(experts: Sequence[Expert], rows: Rows) -> Iterator[tuple[Expert, Tensor, Tensor]]:
-    """Yield each expert with the rows and columns of `choices` that name it, on its device."""
-    for expert in experts:
-        places = (rows.choices == expert.uid.place[0]).nonzero().to(expert.hosted.device)
-        yield expert, places[:, 0], places[:, 1]
-
-
-def _weighted(expert: Expert, x: Tensor, weights: Tensor) -> Tensor:
-    with precision(expert.hosted.device):
-        y: Tensor = expert.hosted.module(x)
-    return y * weights[:, None]
+def _versions(work: ExpertPass, call: LayerCall) -> tuple[int, ...]:
+    return tuple(work.experts[index].version for index in call.experts)

@@ -11,6 +11,7 @@ from murmura.protocols.moe import messages
 from murmura.protocols.moe.checks.accusations import ACCUSATIONS_SERVICE, Accuse
 from murmura.protocols.moe.layer_calls import LAYER_LIMITS, LAYER_SERVICE, LayerCall, LayerReply
 from murmura.protocols.moe.result import messages as result_messages
+from murmura.protocols.schema import encode_for_peers
 from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.state.rpcs import STATE
 
@@ -29,7 +30,11 @@ PLACEMENT: Final = Rpc(
     limits=Limits(header_bytes_max=16 * 1024, body_bytes_max=0, tensors_max=0),
 )
 LAYER: Final = Rpc(
-    LAYER_SERVICE, plain(LayerCall), plain(LayerReply), rate_min=64 * 1024, limits=LAYER_LIMITS
+    LAYER_SERVICE,
+    plain(LayerCall, encode_for_peers),
+    plain(LayerReply, encode_for_peers),
+    rate_min=64 * 1024,
+    limits=LAYER_LIMITS,
 )
 """A pass through all experts that one host has of a layer."""
 MEMBERS: Final = Rpc(result_messages.MEMBERS_SERVICE, _RESULTS, _RESULTS, timeout_s=10.0)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from dataclasses import replace
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeAlias
 
 import torch
 from torch import Tensor, nn
@@ -12,15 +13,25 @@ from murmura.moe.huggingface.overlap import current_microbatch, waiting
 from murmura.moe.huggingface.rows import Rows
 from murmura.protocols.moe.layer_calls import Microbatch
 
+Tickets: TypeAlias = dict[Hashable, int]
+"""A client's notes on the hosts that have kept a forward pass."""
+
 
 class Client(Protocol):
     """See `moe.layer_client`."""
 
     rows_max: int
 
-    def forward(self, layer: int, rows: Rows) -> tuple[Tensor, dict[int, int]]: ...
+    def forward(
+        self, layer: int, rows: Rows, tickets: Tickets | None
+    ) -> tuple[Tensor, dict[int, int]]: ...
     def backward(
-        self, layer: int, rows: Rows, versions: dict[int, int], microbatch: Microbatch
+        self,
+        layer: int,
+        rows: Rows,
+        versions: dict[int, int],
+        microbatch: Microbatch,
+        tickets: Tickets | None,
     ) -> tuple[Tensor, Tensor]: ...
 
 
@@ -52,9 +63,12 @@ class _Call(torch.autograd.Function):
     ) -> Tensor:
         ctx.layer = layer
         ctx.share = len(x) / total_rows
+        ctx.tickets = {} if any(ctx.needs_input_grad) else None
         ctx.save_for_backward(choices, weights, x)
         with waiting():
-            y, ctx.versions = layer.client.forward(layer.index, Rows(choices, weights, x))
+            y, ctx.versions = layer.client.forward(
+                layer.index, Rows(choices, weights, x), ctx.tickets
+            )
         return y
 
     @staticmethod
@@ -64,6 +78,10 @@ class _Call(torch.autograd.Function):
         microbatch = replace(microbatch, sequences=ctx.share * microbatch.sequences)
         with waiting():
             grad_x, grad_weights = ctx.layer.client.backward(
-                ctx.layer.index, Rows(choices, weights, x, grad_y), ctx.versions, microbatch
+                ctx.layer.index,
+                Rows(choices, weights, x, grad_y),
+                ctx.versions,
+                microbatch,
+                ctx.tickets,
             )
         return None, None, None, grad_weights, grad_x

@@ -41,6 +41,8 @@ def experts_path(layer: int) -> str:
 class GatedExpert(nn.Module):
     """One slice of the library's stacked experts."""
 
+    is_expert = True
+    """For `optimizer.expert_scale`."""
     gate_up_proj: Tensor
     down_proj: Tensor
 

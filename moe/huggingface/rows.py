@@ -66,6 +66,10 @@ class RowCodec:
             wires += self._codec.encode(rows.grad_y.flatten())
         return wires
 
+    def gradient_of(self, wires: Sequence[WireTensor]) -> Sequence[WireTensor]:
+        """Return grad_y of the encoded rows of a backward pass."""
+        return wires[-len(self._codec.specs(1)) :]
+
     def rows_untrusted(self, wires: Sequence[WireTensor], call: LayerCall) -> Rows:
         count = wires[0].spec.shape[0] if len(wires) > 2 and wires[0].spec.shape else 0
         if not 0 < count <= self.rows_max:
@@ -76,10 +80,10 @@ class RowCodec:
         weights = self._weights_untrusted(wires[1], count)
         values = wires[2:]
         if call.backward is None:
-            return Rows(choices.long(), weights, self._values_untrusted(values, count))
+            return Rows(choices.long(), weights, self.values_untrusted(values, count))
         half = len(values) // 2
-        x = self._values_untrusted(values[:half], count)
-        return Rows(choices.long(), weights, x, self._values_untrusted(values[half:], count))
+        x = self.values_untrusted(values[:half], count)
+        return Rows(choices.long(), weights, x, self.values_untrusted(values[half:], count))
 
     def encode_result(self, result: Result) -> list[WireTensor]:
         wires = list(self._codec.encode(result.values.flatten()))
@@ -90,8 +94,8 @@ class RowCodec:
     def result_untrusted(self, wires: Sequence[WireTensor], rows: Rows) -> Result:
         count = len(rows.x)
         if rows.grad_y is None:
-            return Result(self._values_untrusted(wires, count))
-        grad_x = self._values_untrusted(wires[:-1], count)
+            return Result(self.values_untrusted(wires, count))
+        grad_x = self.values_untrusted(wires[:-1], count)
         grad_weights = self._weights_untrusted(wires[-1], count)
         return Result(grad_x, grad_weights.where(rows.choices != SKIPPED, 0.0))
 
@@ -105,7 +109,7 @@ class RowCodec:
     def _weights_untrusted(self, wire: WireTensor, count: int) -> Tensor:
         return tensor_untrusted(wire, TensorSpec("float32", (count, self.k)), "weights")
 
-    def _values_untrusted(self, wires: Sequence[WireTensor], count: int) -> Tensor:
+    def values_untrusted(self, wires: Sequence[WireTensor], count: int) -> Tensor:
         elements = count * self.width
         if tuple(wire.spec for wire in wires) != self._codec.specs(elements):
             raise RemoteProtocolError(

@@ -55,6 +55,7 @@ class MoeSpec:
         "recipe",
         "activations",
         "microbatches",
+        "keep_activations",
     )
 
     grid: Annotated[tuple[Annotated[int, Range(1, EXPERTS_MAX)], ...], Size(1, DIMENSIONS_MAX)] = (
@@ -140,6 +141,10 @@ class MoeSpec:
     """The encoding of the rows and gradients that go to and from a Hugging Face model's experts."""
     microbatches: Annotated[int, Range(1, 16)] = 2
     """With a Hugging Face model, the microbatches in flight: one computes while the others wait."""
+    keep_activations: bool = False
+    """With a Hugging Face model, hosts keep a forward pass for its gradient while they have the
+    memory. Otherwise trainers send the input again, and hosts recompute the pass.
+    """
 
     def __post_init__(self) -> None:
         if self.k > math.prod(self.grid):

@@ -90,7 +90,7 @@ class SgdSpec(ScheduleSpec):
 class MuonSpec(ScheduleSpec):
     """Muon for the hidden matrices and Adam for all other parameters. `lr` scales every rate."""
 
-    ADDED: ClassVar[tuple[str, ...]] = (*ScheduleSpec.ADDED, "experts")
+    ADDED: ClassVar[tuple[str, ...]] = (*ScheduleSpec.ADDED, "experts", "expert_scale")
 
     kind: Literal["muon"]
     lr: AboveZero = 0.02
@@ -108,6 +108,10 @@ class MuonSpec(ScheduleSpec):
     """For the hidden matrices only."""
     experts: bool = False
     """The stacked weights of a mixture's experts are hidden matrices too. Otherwise they use Adam."""
+    expert_scale: NonNegative = 0.0
+    """Above 0, a Hugging Face model's experts use Adam at this multiple of `lr`, in every mode.
+    Muon takes longer than their passes if each gets few tokens in a step.
+    """
 
 
 OptimizerSpec: TypeAlias = AdamWSpec | SgdSpec | MuonSpec

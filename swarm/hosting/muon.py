@@ -50,16 +50,20 @@ class FlatMuon:
         self._parameters = parameters
         self._exp_avg = zeros_like(parameters)
         self._exp_avg_sq = zeros_like(parameters)
-        self._adam: list[tuple[slice, float]] = []
+        self._adam: dict[float, list[Piece]] = defaultdict(list)
+        """By their multiple of the rate."""
         embeddings = embedding_names(module)
         by_shape: dict[tuple[int, ...], list[Piece]] = defaultdict(list)
         for piece in FlatLayout.of(module).pieces:
+            is_stacked = len(piece.shape) == 3 and ".experts." in piece.name
             if piece.name in embeddings:
-                self._adam.append((slice(piece.start, piece.end), spec.embedding_scale))
-            elif spec.experts and len(piece.shape) == 3 and ".experts." in piece.name:
+                self._adam[spec.embedding_scale].append(piece)
+            elif spec.expert_scale and (is_stacked or getattr(module, "is_expert", False)):
+                self._adam[spec.expert_scale].append(piece)
+            elif spec.experts and is_stacked:
                 by_shape[tuple(sorted(piece.shape[1:]))] += _each_expert(piece)
             elif len(piece.shape) != 2 or piece.name.endswith(HEADS):
-                self._adam.append((slice(piece.start, piece.end), spec.head_scale))
+                self._adam[spec.head_scale].append(piece)
             else:
                 by_shape[tuple(sorted(piece.shape))].append(piece)
         self._stacks: list[list[Piece]] = []
@@ -76,9 +80,11 @@ class FlatMuon:
     @torch.no_grad()
     def apply(self, gradient: Tensor, *, rate: float, step: int) -> None:
         spec = self._spec
-        self._exp_avg.lerp_(gradient, 1.0 - spec.momentum)
         for stack in self._stacks:
             advance()
+            for piece in stack:
+                span = slice(piece.start, piece.end)
+                self._exp_avg[span].lerp_(gradient[span], 1.0 - spec.momentum)
             nesterov = _stacked(gradient, stack).lerp_(
                 _stacked(self._exp_avg, stack), spec.momentum
             )
@@ -87,13 +93,32 @@ class FlatMuon:
                 scale = math.sqrt(max(1.0, piece.shape[0] / piece.shape[1]))
                 weights = _wide(self._parameters, piece).mul_(1.0 - rate * spec.weight_decay)
                 weights.sub_(update, alpha=rate * scale)
-        first, second = (1.0 - beta ** (step + 1) for beta in (spec.momentum, spec.beta2))
-        for span, scale in self._adam:
-            squares = self._exp_avg_sq[span].lerp_(gradient[span].square(), 1.0 - spec.beta2)
-            denominator = (squares / second).sqrt_().add_(spec.eps)
-            self._parameters[span].addcdiv_(
-                self._exp_avg[span], denominator, value=-rate * scale / first
-            )
+        for scale, pieces in self._adam.items():
+            advance()
+            self._apply_adam(gradient, pieces, rate * scale, step)
+
+    def _apply_adam(self, gradient: Tensor, pieces: list[Piece], rate: float, step: int) -> None:
+        """One pass over the memory. `torch.optim` has the same kernel, but imports the compiler."""
+        parameters, gradients, exp_avgs, exp_avg_sqs = (
+            [vector[piece.start : piece.end] for piece in pieces]
+            for vector in (self._parameters, gradient, self._exp_avg, self._exp_avg_sq)
+        )
+        count = torch.full((), step + 1, dtype=torch.float32, device=gradient.device)
+        torch._fused_adamw_(
+            parameters,
+            gradients,
+            exp_avgs,
+            exp_avg_sqs,
+            [],
+            [count] * len(pieces),
+            lr=rate,
+            beta1=self._spec.momentum,
+            beta2=self._spec.beta2,
+            eps=self._spec.eps,
+            weight_decay=0.0,
+            amsgrad=False,
+            maximize=False,
+        )
 
 
 def _each_expert(piece: Piece) -> list[Piece]:

@@ -87,7 +87,9 @@ async def nodes(
             signer = SeededSigner(index)
             host, guard = network.join(signer.peer_id), Guard()
             caller = Caller(host, hello=Hello(run=RUN), limits=LIMITS, guard=guard)
-            compute = await stack.enter_async_context(ComputeThread("test", batch_max=1 << 16))
+            compute = await stack.enter_async_context(
+                ComputeThread("test", batch_max=1 << 16, spare_bytes=1 << 28)
+            )
             endpoints = Endpoints(
                 host, RUN, run_key=None, guard=guard, rates=UNLIMITED, limits=LIMITS
             )

@@ -64,5 +64,15 @@ def _optimizer(choices: Choices, model: HuggingFaceSpec, step_tokens: float) -> 
         "lr": choices.lr or two_digits(rates.lr),
         "embedding_scale": two_digits(rates.embedding_scale),
         "head_scale": two_digits(rates.head_scale),
-        "experts": True if model.mixture else None,
+        **_expert_keys(model, step_tokens),
     }
+
+
+def _expert_keys(model: HuggingFaceSpec, step_tokens: float) -> Table:
+    if (mixture := model.mixture) is None:
+        return {}
+    tokens = step_tokens * mixture.active / mixture.experts
+    if not (scale := scaling_rules.expert_scale(model.width, tokens)):
+        return {"experts": True}
+    why = "Adam, because an expert gets too few tokens per step to repay Muon's time"
+    return {"expert_scale": Commented(two_digits(scale), why)}
