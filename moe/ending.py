@@ -210,7 +210,10 @@ class Ending:
             wanted = [None] if None in wanted and await self.parts.has_room(0) else []
         try:
             for part in wanted:
-                await self.parts.copy(self.hashes[part], self.holders, partial(self._in_use, part))
+                live = partial(self._in_use, part)
+                is_here = part in self._live.placing.core.own
+                if not (is_here and await self.parts.copy_live(self.hashes[part], live)):
+                    await self.parts.copy(self.hashes[part], self.holders, live)
         except OSError as error:
             log.info("no copy of the final model is stored: %s", error.strerror)
             self._lacks_room = True

@@ -78,8 +78,13 @@ class FinalParts:
             await self._fetcher.fetch(path, part.hex(), donors, bytes_max=self._bytes_max)
             self.stored.add(part)
         except FetchError:
-            if (parameters := await self._from_memory(part, live)) is not None:
-                await self._write(part, parameters)
+            await self.copy_live(part, live)
+
+    async def copy_live(self, part: bytes, live: Live) -> bool:
+        """Store the part in use if it is the final one, and return whether it is. Raises OSError."""
+        if (parameters := await self._from_memory(part, live)) is not None:
+            await self._write(part, parameters)
+        return parameters is not None
 
     async def load(self, part: bytes, donors: Sequence[PeerID], live: Live) -> Parameters | None:
         """Return the parameters with this hash from any source."""

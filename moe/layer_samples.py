@@ -63,8 +63,9 @@ class LayerResponse:
         """Sample the expert at this position of the call, if any row uses it alone."""
         call = self._request.call
         is_chosen = self._request.rows.choices == call.experts[place]  # (R, k)
-        if not (index := choose_rows(is_chosen.any(dim=1) & self._is_usable)):
+        if not (chosen := choose_rows(is_chosen.any(dim=1) & self._is_usable)):
             return None
+        index = torch.tensor(chosen)
         rows = self._received
         slots = is_chosen[index]
         grad_weights = self._result.grad_weights

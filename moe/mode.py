@@ -473,7 +473,8 @@ class MoeMode:
         if self._peer is None:
             return self._experts
         now_s = trio.current_time()
-        return self._experts - sum(len(self._peer.view.alive(grid, now_s)) for grid in self._grids)
+        view = self._peer.view
+        return self._experts - sum(len(view.alive_places(grid, now_s)) for grid in self._grids)
 
     def _lacks_experts(self) -> bool:
         return not self._model.has_tokenizer and self._unhosted > 0

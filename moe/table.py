@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -44,6 +45,7 @@ def expert_rows(
       layers: The local trunk's layers, in the order of `grids`. Empty if the node does not train.
     """
     rows = []
+    name_of = functools.cache(str)
     for index, grid in enumerate(grids):
         for uid in grid.uids():
             hosts = peer.view.hosts(uid, now_s)
@@ -53,8 +55,8 @@ def expert_rows(
             rows.append(
                 {
                     "expert": str(uid),
-                    "hosts": [str(host_record.peer) for host_record in hosts],
-                    "replicas": [str(host_record.peer) for host_record in answering[len(hosts) :]],
+                    "hosts": [name_of(host_record.peer) for host_record in hosts],
+                    "replicas": [name_of(host_record.peer) for host_record in answering[len(hosts) :]],
                     "epoch": max(1, changes(hosts[0].epoch)) if hosts else None,
                     "here": own is not None and not own.replica,
                     "replica_here": own is not None and own.replica,

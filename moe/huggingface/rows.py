@@ -38,8 +38,8 @@ class Rows:
         """Return the indices of the rows with a `used` (R, k) choice, and those rows."""
         index = used.any(dim=1).nonzero().flatten()
         choices = self.choices.where(used, SKIPPED)
-        grad_y = None if self.grad_y is None else self.grad_y[index]
-        return index, Rows(choices[index], self.weights[index], self.x[index], grad_y)
+        grad_y = None if self.grad_y is None else self.grad_y.index_select(0, index)
+        return index, Rows(choices[index], self.weights[index], self.x.index_select(0, index), grad_y)
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,8 +102,8 @@ class RowCodec:
     def rounding(self, values: Tensor) -> Tensor:
         """Bound the norm (R,) of each decoded row's error. An int8 block may span several rows."""
         blocks = F.pad(values.abs().flatten(), (0, -values.numel() % _BLOCK)).view(-1, _BLOCK)
-        errors = (blocks.amax(dim=1) / 254).repeat_interleave(_BLOCK)  # bfloat16 errs less
-        lengths: Tensor = errors[: values.numel()].view_as(values).norm(dim=1)
+        errors = (blocks.amax(dim=1, keepdim=True) / 254).expand_as(blocks)  # bfloat16 errs less
+        lengths: Tensor = errors.flatten()[: values.numel()].view_as(values).norm(dim=1)
         return lengths
 
     def _weights_untrusted(self, wire: WireTensor, count: int) -> Tensor:

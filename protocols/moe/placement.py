@@ -383,12 +383,14 @@ class Placement:
         capacities = self._live_capacities()
         orders = assign(orphans, capacities, self._loads(), total=len(self.uids))
         share = self._first_share(now_s)
+        all_are_here = share is not None and len(capacities) == self.nodes_to_start > 1
         effects: list[Effect] = []
         for uid, order in orders.items():
             memory = self._memory[uid]
             assert memory.missing_since_s is not None
             waited_s = now_s - memory.missing_since_s - self.orphan_after_s
-            if waited_s < 0 or uid in self._busy or not order:
+            is_early = waited_s < 0 and not (all_are_here and not memory.epoch)
+            if is_early or uid in self._busy or not order:
                 continue
             if not memory.epoch and share is not None:
                 if order[0] == self.me and len(self.own) + len(self._busy) < share:

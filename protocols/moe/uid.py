@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import math
+import operator
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -88,11 +89,10 @@ class Grid:
         return math.prod(self.sizes)
 
     def __contains__(self, uid: ExpertUID) -> bool:
-        return (
-            uid.layer == self.layer
-            and len(uid.place) == len(self.sizes)
-            and all(u < size for u, size in zip(uid.place, self.sizes, strict=True))
-        )
+        return uid.layer == self.layer and self.has_place(uid.place)
+
+    def has_place(self, place: Place) -> bool:
+        return len(place) == len(self.sizes) and all(map(operator.lt, place, self.sizes))
 
     def uids(self) -> Iterator[ExpertUID]:
         """Yield every position, occupied or not, in order."""

@@ -21,7 +21,7 @@ from typing import Final
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.generation import plausible
 from murmura.protocols.moe.messages import Stated
-from murmura.protocols.moe.uid import ExpertUID, Grid, Prefix
+from murmura.protocols.moe.uid import ExpertUID, Grid, Place, Prefix
 
 UNUSED_S: Final = 60.0
 """How long a prefix keeps being refreshed after the last search that used it."""
@@ -244,14 +244,18 @@ class PrefixView:
 
     def alive(self, grid: Grid, now_s: float) -> Sequence[ExpertUID]:
         """Return the experts of a layer that are known to be alive, in order."""
-        found = {uid for uid in self._own if uid in grid}
+        return [ExpertUID(grid.layer, place) for place in sorted(self.alive_places(grid, now_s))]
+
+    def alive_places(self, grid: Grid, now_s: float) -> set[Place]:
+        """Like `alive`, at a fraction of the cost."""
+        found = {uid.place for uid in self._own if uid.layer == grid.layer}
         for prefix, known in self._known.items():
             if prefix.layer != grid.layer or len(prefix.place) != len(grid.sizes) - 1:
                 continue
             for coordinate, lines in known.children.items():
                 if any(self._answers(line, statement, now_s) for line, statement in lines):
-                    found.add(ExpertUID(grid.layer, (*prefix.place, coordinate)))
-        return sorted(uid for uid in found if uid in grid)
+                    found.add((*prefix.place, coordinate))
+        return set(filter(grid.has_place, found))
 
     def complete(self, grids: Iterable[Grid]) -> bool:
         """Return whether every prefix of these grids has had a complete lookup."""
