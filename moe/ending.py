@@ -13,7 +13,7 @@ import trio
 
 from murmura.moe.final_parts import FinalParts, Parameters
 from murmura.moe.gathering import LiveExperts, mean_trunk
-from murmura.moe.members import LOOK_S, Members
+from murmura.moe.members import Members
 from murmura.moe.result_store import ResultStore, hash_of
 from murmura.moe.training import TrunkTraining
 from murmura.protocols.errors import RemoteProtocolError
@@ -83,7 +83,7 @@ class Ending:
 
     async def run(self, may_seal: Callable[[], bool]) -> None:
         while True:
-            await trio.sleep(LOOK_S)
+            await self._members.wait_for_news()
             if self.name in self.agreement.given_up:
                 await self._adopt(None)
             decision = self._decide(can_seal=may_seal() and self._members.has_asked_all)
@@ -175,6 +175,7 @@ class Ending:
             await self._context.checkpoints.store("the list of the final model's parts", write)
         await self._take(model)
         log.info("the final model is %s", "fixed" if model else "given up")
+        self._members.note_news()
 
     async def _take(self, model: FinalModel | None) -> None:
         hashes = (model.trunk, *model.experts) if model else ()
@@ -201,6 +202,7 @@ class Ending:
             if self.is_whole:
                 await trio.to_thread.run_sync(self._store.keep_only, set(self.hashes.values()))
             self.is_settled = True
+            self._members.note_news()
 
     async def _copy(self) -> None:
         """Without room for all, keep the trunk: experts remain with their hosts and keepers."""

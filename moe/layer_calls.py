@@ -67,7 +67,9 @@ class LayerCalls:
         now_s = trio.current_time()
         hosts: dict[PeerID, dict[int, int]] = defaultdict(dict)
         for index, uid in enumerate(self.local.uids[layer]):
-            for record in self.peer.dispatch.usable(self.peer.view.hosts(uid, now_s)[:1], now_s):
+            if not (records := self.peer.view.hosts(uid, now_s)[:1]):
+                self.peer.search.look_again(uid)  # it may just have moved
+            for record in self.peer.dispatch.usable(records, now_s):
                 hosts[record.peer][index] = record.epoch
         return hosts
 

@@ -19,6 +19,7 @@ log = logging.getLogger(__name__)
 Reply = TypeVar("Reply", bound=Message)
 
 LOOK_S: Final = 0.5
+_PAUSE_S: Final = 0.05
 _EVERY_S: Final = 5.0
 
 _ASKED_MAX: Final = 64
@@ -36,6 +37,7 @@ class Members:
         self._heard: dict[PeerID, tuple[float, Report]] = {}
         self._told: dict[PeerID, tuple[float, object]] = {}
         self._asking: set[PeerID] = set()
+        self._changed = trio.Event()
 
     @property
     def reports(self) -> Mapping[PeerID, Report]:
@@ -63,7 +65,19 @@ class Members:
                     if is_due and peer not in self._asking:
                         self._asking.add(peer)
                         nursery.start_soon(self._exchange, peer)
-                await trio.sleep(LOOK_S)
+                await self.wait_for_news()
+
+    def note_news(self) -> None:
+        """Note that our report or a member's has changed."""
+        self._changed.set()
+        self._changed = trio.Event()
+
+    async def wait_for_news(self) -> None:
+        """Wait at most LOOK_S. The pause bounds the work that a member's reports can cause."""
+        changed = self._changed
+        with trio.move_on_after(LOOK_S):
+            await trio.sleep(_PAUSE_S)
+            await changed.wait()
 
     async def refresh(self) -> None:
         """Exchange reports now, and forget the members that do not answer."""
@@ -78,6 +92,8 @@ class Members:
 
     def hear(self, peer: PeerID, report: Report) -> None:
         if peer in self._listed() and report.revision == self.own().revision:
+            if peer in self._heard and _news(self._heard[peer][1]) != _news(report):
+                self.note_news()
             self._heard[peer] = trio.current_time(), report
 
     async def ask(

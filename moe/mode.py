@@ -199,7 +199,7 @@ class MoeMode:
                 self._tell_nodes()
                 task_status.started()
                 self._context.lifecycle.has_state(self.name, "hosting experts")
-                nursery.start_soon(self._look_until_begun)
+                nursery.start_soon(self._look_until_begun, peer)
                 if self._context.options.train:
                     await self._train(resources, trainer, founds=founds)
                 await trio.sleep_forever()
@@ -361,10 +361,11 @@ class MoeMode:
                 await trio.sleep(_LOOK_S)
         return not self._unhosted
 
-    async def _look_until_begun(self) -> None:
-        """Look for other nodes every second until all experts are alive."""
+    async def _look_until_begun(self, peer: ExpertPeer) -> None:
+        """Look for other nodes and experts every second until all experts are alive."""
         while self._unhosted and self.final_name() is None:
             self._presence.look_now()
+            peer.search.refresh()
             await trio.sleep(1.0)
 
     # --- members ---

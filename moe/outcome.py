@@ -101,7 +101,7 @@ class Outcome:
             nursery.start_soon(self.ending.run, self._may_seal)
             nursery.start_soon(self.missing.run, self._give_up_final)
             while True:
-                await trio.sleep(LOOK_S)
+                await self._members.wait_for_news()
                 self._observe()
 
     def _may_seal(self) -> bool:

@@ -56,7 +56,9 @@ def expert_rows(
                 {
                     "expert": str(uid),
                     "hosts": [name_of(host_record.peer) for host_record in hosts],
-                    "replicas": [name_of(host_record.peer) for host_record in answering[len(hosts) :]],
+                    "replicas": [
+                        name_of(host_record.peer) for host_record in answering[len(hosts) :]
+                    ],
                     "epoch": max(1, changes(hosts[0].epoch)) if hosts else None,
                     "here": own is not None and not own.replica,
                     "replica_here": own is not None and own.replica,

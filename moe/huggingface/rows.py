@@ -39,7 +39,9 @@ class Rows:
         index = used.any(dim=1).nonzero().flatten()
         choices = self.choices.where(used, SKIPPED)
         grad_y = None if self.grad_y is None else self.grad_y.index_select(0, index)
-        return index, Rows(choices[index], self.weights[index], self.x.index_select(0, index), grad_y)
+        return index, Rows(
+            choices[index], self.weights[index], self.x.index_select(0, index), grad_y
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import hashlib
+import itertools
 import math
 from collections import Counter
 from collections.abc import Iterable, Mapping
@@ -49,6 +50,29 @@ def assign(
             load[order[0]] += 1
         orders[uid] = order
     return orders
+
+
+def due_from(
+    donor: PeerID,
+    taker: PeerID,
+    hosted: Mapping[PeerID, int],
+    capacities: Mapping[PeerID, int],
+    *,
+    total: int,
+) -> int:
+    """Return how many experts a node above its share gives, at least 1. Others give theirs too."""
+    share = total / len(capacities)
+    surplus = hosted[donor] - share
+    surpluses = sum(max(0.0, count - share) for count in hosted.values())
+    lacking = min(share, capacities[taker]) - hosted.get(taker, 0)
+    return max(1, int(min(surplus, lacking * surplus / surpluses)))
+
+
+def across_layers(uids: Iterable[ExpertUID], count: int) -> list[ExpertUID]:
+    """Choose experts from the layers that have most, so that hosts compute each layer in parallel."""
+    layers = itertools.groupby(sorted(uids), key=lambda uid: uid.layer)
+    ranked = sorted((pair for _, layer in layers for pair in enumerate(layer)), reverse=True)
+    return sorted(uid for _, uid in ranked[:count])
 
 
 def fraction(uid: ExpertUID) -> float:

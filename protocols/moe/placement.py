@@ -39,7 +39,7 @@ from typing import Final, assert_never
 
 from murmura.protocols.core import DrainWanted, Tick
 from murmura.protocols.ids import PeerID
-from murmura.protocols.moe.assignment import assign, fraction, preference
+from murmura.protocols.moe.assignment import across_layers, assign, due_from, fraction, preference
 from murmura.protocols.moe.events import (
     Adopt,
     Announce,
@@ -144,6 +144,8 @@ class Placement:
     _busy: dict[ExpertUID, str] = field(default_factory=dict)
     """The pending operation for each expert not yet hosted: find, create, adopt, take over, take back."""
     _returning: Returning = field(init=False)
+    _moves: list[tuple[ExpertUID, PeerID]] = field(default_factory=list)
+    """The handovers of a rebalancing that have not begun."""
     _taking: dict[tuple[ExpertUID, int], HandOverTo] = field(default_factory=dict)
     """Handovers in flight, by generation: an expert may return and leave again before the reply."""
     _hint_s: float = -math.inf
@@ -216,7 +218,7 @@ class Placement:
             case HandOverOffered(_, peer, offer, uid):
                 return self._hand_over_offered(peer, offer, uid)
             case HandedOver():
-                return self._handed_over(event)
+                return [*self._handed_over(event), *self._next_moves()]
             case GivenUp(_, uid):
                 self._memory[uid].is_given_up = self._memory[uid].missing_since_s is not None
                 return ()
@@ -533,14 +535,27 @@ class Placement:
     # --- handing over ---
 
     def _rebalance(self, now_s: float) -> Sequence[Effect]:
-        """Move one expert to the least loaded node, if we are above our share and it is below."""
+        """Move experts to the least loaded node, if we are above our share and it is below."""
         loads = self._loads()
         mine = len(self.own)
         fair = len(self.uids) / max(1, len(self._live_capacities()))
         least = self._least(now_s)
         if least is None or mine <= fair or loads[least] + 2 > mine or self._taking:
             return ()
-        return self._hand_over(self._best_for(least), least)
+        if not self.safeguard.needs_all:
+            return self._hand_over(self._best_for(least), least)
+        # Every move pauses such a run, so they are made together.
+        count = due_from(self.me, least, loads, self._live_capacities(), total=len(self.uids))
+        self._moves = [(uid, least) for uid in across_layers(self.own, count)]
+        return self._next_moves()
+
+    def _next_moves(self) -> Sequence[Effect]:
+        effects: list[Effect] = []
+        while self._moves and len(self._taking) < HAND_OVERS_MAX and not self.draining:
+            uid, to = self._moves.pop()
+            if uid in self.own and not self.own[uid].moving and to in self._live_capacities():
+                effects += self._hand_over(uid, to)
+        return effects
 
     def _make_room(self, now_s: float, orphans: Sequence[ExpertUID]) -> Sequence[Effect]:
         """Free a slot if we are full and a former expert stays orphaned: only we may know its snapshot."""
@@ -622,6 +637,7 @@ class Placement:
             self._returning.handed_over(uid)
         else:
             self.membership.refused_s[to] = event.now_s
+            self._moves.clear()
         if event.taken and changes(event.successor) == changes(event.epoch) + 1:
             # Do not wait for the DHT: we may exit and restart before it lists the successor.
             memory = self._memory[uid]

@@ -237,8 +237,10 @@ def expired(
     """
     newest_first = sorted(checkpoints, key=lambda c: c.manifest.order, reverse=True)
     stay = set(newest_first[:1])
-    for part in {c.manifest.part for c in checkpoints}:
-        of_part = [c for c in newest_first if c.manifest.part == part]
+    by_part: dict[str, list[Checkpoint]] = {}
+    for checkpoint in newest_first:
+        by_part.setdefault(checkpoint.manifest.part, []).append(checkpoint)
+    for part, of_part in by_part.items():
         newest = of_part[:kept]
         stay.update(newest[:1] if part in needed else ())
         # Version 0 (an untrained part) is a multiple of everything, so it implies no interval.

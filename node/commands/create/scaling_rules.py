@@ -21,7 +21,7 @@ _MUON_RATE: Final = 0.02
 _ADAMW_RATE: Final = 4e-3
 _MUON_WIDTHS_MIN: Final = 4
 """Orthogonalizing an expert takes as long as its passes over about 2.5 times the width in tokens."""
-_EXPERT_SCALE: Final = 0.1
+_EXPERT_SCALE: Final = 0.25
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -176,7 +176,7 @@ class CheckpointFiles:
             written.manifest.byte_count,
             self._write_seconds,
         )
-        others = [c for c in self._here if c.manifest_file != written.manifest_file]
+        others = [c for c in self._here if c.file != written.file]
         self._here = sorted([written, *others], key=lambda c: c.manifest.order, reverse=True)
 
     async def in_writer(self, write: Callable[[], Result]) -> Result:
