@@ -19,8 +19,6 @@ _BATCH_TOKENS: Final = 2048
 """The rates below are for this width and batch size."""
 _MUON_RATE: Final = 0.02
 _ADAMW_RATE: Final = 4e-3
-_MUON_WIDTHS_MIN: Final = 4
-"""Orthogonalizing an expert takes as long as its passes over about 2.5 times the width in tokens."""
 _EXPERT_SCALE: Final = 0.25
 
 
@@ -55,8 +53,11 @@ def muon_rates(width: int, step_tokens: float, *, tied: bool) -> MuonRates:
 
 
 def expert_scale(width: int, expert_tokens: float) -> float:
-    """Return `optimizer.expert_scale` for this many tokens per expert and step; 0 chooses Muon."""
-    if expert_tokens >= _MUON_WIDTHS_MIN * width:
+    """Return `optimizer.expert_scale` for this many tokens per expert and step; 0 chooses Muon.
+
+    Per parameter, Muon's time grows with the width, and that of the passes with the tokens.
+    """
+    if expert_tokens >= width:
         return 0.0
     return _EXPERT_SCALE * math.sqrt(min(1.0, _WIDTH / width))
 
