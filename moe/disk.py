@@ -88,6 +88,11 @@ def part_name(uid: ExpertUID) -> str:
     return f"{EXPERT_PREFIX}{uid}"
 
 
+def parameters_name(uid: ExpertUID) -> str:
+    """Likewise for its parameters alone, which are only served."""
+    return f"{part_name(uid)}/parameters"
+
+
 def snapshot_name(uid: ExpertUID, generation: int) -> str:
     """Return the name of an expert's snapshots. Two copies may share a version, but not a generation."""
     return f"{part_name(uid)}@{generation}"
@@ -115,6 +120,25 @@ def part_of(expert: Expert) -> Part:
         hosted.load,
         facts=lambda version: PartFacts(epoch=expert.epoch),
     )
+
+
+def parameters_part(expert: Expert) -> Part:
+    hosted = expert.hosted
+    return Part(
+        parameters_name(expert.uid),
+        hosted.version,
+        lambda: (hosted.version, hosted.parameters()),
+        lambda tensors: None,
+    )
+
+
+def find_part(experts: Sequence[Expert], name: str) -> Part | None:
+    for expert in experts:
+        if name == part_name(expert.uid):
+            return part_of(expert)
+        if name == parameters_name(expert.uid):
+            return parameters_part(expert)
+    return None
 
 
 def part_kept(uid: ExpertUID, held: Held, expected: Mapping[str, TensorSpec]) -> Part:

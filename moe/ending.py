@@ -140,9 +140,8 @@ class Ending:
         versions = []
         try:
             for uid in self._uids:
-                version, state = await self._live.state(uid)
+                version, parameters = await self._live.parameters(uid)
                 versions.append(version)
-                parameters = parameters_of(state)
                 hashes.append(await trio.to_thread.run_sync(hash_of, parameters))
                 if keeps:
                     await self.parts.write(hashes[-1], parameters)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -10,12 +11,14 @@ import torch
 import trio
 from torch import Tensor
 
-from murmura.moe.disk import part_name, part_of
+from murmura.moe.disk import parameters_name, parameters_part, part_name, part_of
 from murmura.moe.peer import ExpertPeer
 from murmura.moe.placing import ExpertPlacing
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID
+from murmura.swarm.export.stored_model import parameters_of
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipPeer
 from murmura.swarm.hosting.module import PARAMETERS
@@ -77,6 +80,22 @@ class LiveExperts:
                 return state.version, state.tensors
         raise ExportRefusedError(f"expert {uid} cannot be fetched: {problem}")
 
+    async def parameters(self, uid: ExpertUID) -> tuple[int, Mapping[str, Tensor]]:
+        """Like `state`, without the optimizer's, which only a host of an earlier release sends."""
+        resources = self.resources
+        own = self.peer.server.experts.get(uid)
+        if own is not None and not own.replica:
+            return await resources.compute.run_own(parameters_part(own).snapshot)
+        hosts = [record.peer for record in self.peer.view.hosts(uid, trio.current_time())]
+        fetch = Fetch(
+            resources.caller, resources.codec, self._specs, part=parameters_name(uid), version=None
+        )
+        with suppress(FetchError):
+            fetched = await fetch.run(hosts)
+            return fetched.version, fetched.tensors
+        version, state = await self.state(uid)
+        return version, parameters_of(state)
+
     async def final_state(self, uid: ExpertUID) -> Mapping[str, Tensor]:
         """Like `state` without retries, but a backup here may also have the final version."""
         kept = self.placing.kept.get(uid)
@@ -94,7 +113,12 @@ class LiveExperts:
 
     def check_untrusted(self, parameters: Mapping[str, Tensor]) -> None:
         """Raise RemoteProtocolError unless these have the names and shapes of an expert's."""
-        prefix = f"{PARAMETERS}/"
-        expected = {name: s for name, s in self.placing.expected.items() if name.startswith(prefix)}
-        if {prefix + name: spec for name, spec in expected_specs(parameters).items()} != expected:
+        if expected_specs(parameters) != self._specs:
             raise RemoteProtocolError("an expert has other tensors than the run's")
+
+    @property
+    def _specs(self) -> dict[str, TensorSpec]:
+        """Of an expert's parameters."""
+        prefix = f"{PARAMETERS}/"
+        state = self.placing.expected.items()
+        return {name.removeprefix(prefix): spec for name, spec in state if name.startswith(prefix)}

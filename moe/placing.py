@@ -15,7 +15,7 @@ import trio
 from torch import Tensor
 
 from murmura.moe.accusing import Accusing
-from murmura.moe.disk import ExpertDisk, part_kept, part_name, part_of, snapshot_name
+from murmura.moe.disk import ExpertDisk, find_part, part_kept, part_of, snapshot_name
 from murmura.moe.losses import Losses
 from murmura.moe.peer import ExpertPeer
 from murmura.moe.probes import ExpertProbe, Prober
@@ -327,8 +327,7 @@ class ExpertPlacing:
 
     def find_part(self, name: str) -> Part | None:
         """Return a hosted expert's state as it is now, for an export."""
-        hosted = self._peer.server.hosted
-        return next((part_of(of) for of in hosted if part_name(of.uid) == name), None)
+        return find_part(self._peer.server.hosted, name)
 
     @property
     def kept(self) -> Mapping[ExpertUID, SnapshotOffer]:

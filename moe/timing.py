@@ -27,8 +27,10 @@ from murmura.swarm.planning.sample_cost import work_tokens
 
 _VALUE_BYTES: Final = {"int8": 1.0625, "bfloat16": 2.0}
 _TRANSFERS: Final = 5
-"""Of a row: the input and the output, then the input again and both gradients."""
+"""Of a row: the input and the output, then the input again (unless it is kept) and both gradients."""
 _FORWARD_TRANSFERS: Final = 2
+_CALL_S: Final = 0.005
+"""The CPU time of both ends of a call besides the arithmetic, as measured with 500 rows."""
 _LOCAL_BYTES_S: Final = 1e9 / 8
 """A link of this speed is taken to be a local network."""
 _LOCAL_ROUND_TRIP_S: Final = 0.001
@@ -38,7 +40,9 @@ _BACKUP_SHARE_MAX: Final = 0.5
 
 def estimate(run: RunSpec, nodes: int, speed: MemberSpeed) -> Estimate:
     """Estimate a run with remote experts on this many members."""
-    step = step_time(run, nodes, speed.part_rates, speed.upload_bytes_s)
+    step = step_time(
+        run, nodes, speed.part_rates, speed.upload_bytes_s, overhead_s=speed.overhead_s
+    )
     return Estimate.of_steps(run, nodes, speed, load(run, nodes), step)
 
 
@@ -48,26 +52,38 @@ def load(run: RunSpec, nodes: int) -> StepLoad:
     return StepLoad(samples=pace.samples, sent_bytes=_call_bytes(pace) * pace.local_steps_per_step)
 
 
-def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: float) -> StepTime:
-    """Forecast a step from one machine's samples per second with the whole model."""
+def step_time(
+    run: RunSpec,
+    nodes: int,
+    rates: Sequence[float],
+    upload_bytes_s: float,
+    *,
+    overhead_s: float = 0.0,
+) -> StepTime:
+    """Forecast a step from one machine's samples per second with the whole model.
+
+    Args:
+      overhead_s: the part of that machine's step that does not depend on the batch.
+    """
     spec = run.settings(MoeSpec)
     model = sizes_of(run)
     pace = _pace(run, nodes)
     backup_bytes_s = min(_backup_bytes_s(run, nodes), _BACKUP_SHARE_MAX * upload_bytes_s)
     free_bytes_s = upload_bytes_s - backup_bytes_s
-    # Hosts repeat the forward pass, a third of the experts' work, for the backward pass.
-    compute_s = pace.local_batch / rates[0] * (1 + _expert_share(run) / 3)
+    in_flight = min(spec.microbatches, pace.local_batch) if model.has_tokenizer else 1
+    compute_s = _compute_s(pace, rates[0], overhead_s)
+    calls = 2 * model.layers * in_flight * min(nodes, math.prod(spec.grid))
+    busy_s = compute_s + calls * _CALL_S
     calls_s = _call_bytes(pace) / free_bytes_s
-    interval = pace.interval(compute_s + calls_s, free_bytes_s)
+    interval = pace.interval(busy_s + calls_s, free_bytes_s)
     pushed = pace.push_bytes / interval + pace.once_bytes / pace.local_steps
     link_s = calls_s + pushed / free_bytes_s
     round_trip_s = _LOCAL_ROUND_TRIP_S if upload_bytes_s >= _LOCAL_BYTES_S else ASSUMED_ROUND_TRIP_S
     latency_s = 2 * model.layers * round_trip_s if nodes > 1 else 0.0
-    in_flight = min(spec.microbatches, pace.local_batch) if model.has_tokenizer else 1
-    path_s = (compute_s + calls_s) / in_flight + latency_s
+    path_s = (busy_s + calls_s) / in_flight + latency_s
     step_s = max(compute_s, link_s, path_s, spec.batch_every_s)
     parts_s = {
-        "their own speed": compute_s,
+        "their own speed": busy_s,
         "the upload link: remote experts need a fast network": link_s,
         "network latency: remote experts need a local network": latency_s,
     }
@@ -92,6 +108,27 @@ def _pace(run: RunSpec, nodes: int) -> Pace:
     return Pace(run=run, spec=spec.averaging(), parameters=trunk, nodes=nodes)
 
 
+def _compute_s(pace: Pace, samples_per_s: float, overhead_s: float) -> float:
+    """Return a node's time in a local step for passes, checks and optimizers, without validation."""
+    run = pace.run
+    spec = run.settings(MoeSpec)
+    model = sizes_of(run)
+    step_s = run.training.batch / samples_per_s
+    overhead_s = min(overhead_s, step_s)
+    # A host repeats a forward pass if another trainer has made the expert step since.
+    repeated = 1 - 1 / pace.nodes if _keeps_activations(run) else 1.0
+    forward = pace.local_batch * repeated * _expert_share(run)
+    forward += _checked_samples(pace) / pace.local_steps
+    batches = (pace.local_batch + forward / 3) / run.training.batch
+    experts = expert_count(run) * expert_parameters(model, spec)
+    stepped = pace.parameters + experts * pace.local_batch / run.training.batch
+    return batches * (step_s - overhead_s) + overhead_s * stepped / (pace.parameters + experts)
+
+
+def _keeps_activations(run: RunSpec) -> bool:
+    return run.model.has_tokenizer and run.settings(MoeSpec).keep_activations
+
+
 def _expert_share(run: RunSpec) -> float:
     """Return the experts' share of a token's computation."""
     spec = run.settings(MoeSpec)
@@ -114,21 +151,27 @@ def _call_bytes(pace: Pace) -> float:
         challengers = spec.compete_share * spec.compete_challengers * (spec.router == "compete")
         value_bytes = (spec.k + challengers) * DTYPE_BYTES[model.dtype]
     values = work_tokens(pace.run, staged=False) * model.layers * model.width
-    scored = _scored_samples(pace) / pace.local_steps
-    transfers = _TRANSFERS * pace.local_batch + _FORWARD_TRANSFERS * scored
+    scored = (_validated_samples(pace) + _checked_samples(pace)) / pace.local_steps
+    per_row = _TRANSFERS - _keeps_activations(pace.run)
+    transfers = per_row * pace.local_batch + _FORWARD_TRANSFERS * scored
     return transfers * values * value_bytes * (1 - 1 / pace.nodes)
 
 
-def _scored_samples(pace: Pace) -> float:
-    """Return the samples on which a node validates and screens during the whole run."""
+def _validated_samples(pace: Pace) -> float:
+    """Return the samples on which a node validates during the whole run."""
     training = pace.run.training
-    steps = training.steps - pace.run.first_step
+    steps = pace.local_steps * pace.local_batch / training.batch
     evaluations = 1 + steps / training.evaluate_every if training.evaluate_every else 0
+    return evaluations * training.evaluation_samples
+
+
+def _checked_samples(pace: Pace) -> float:
+    """Return those on which it tests its own steps and the others' trunks."""
     trunks = 1 + pace.spec.neighbours_among(pace.nodes)
-    probe = min(training.batch, probe_rows(pace.run.model.context))
+    probe = min(pace.run.training.batch, probe_rows(pace.run.model.context))
     screened = trunks * probe * tested_models(pace.local_steps / pace.spec.batches)
     gains = 2 * pace.local_batch * tested_steps(pace.local_steps) if pace.spec.recipe else 0
-    return evaluations * training.evaluation_samples + screened + gains
+    return screened + gains
 
 
 def _backup_bytes_s(run: RunSpec, nodes: int) -> float:

@@ -75,6 +75,52 @@ def test_a_row_goes_once_to_a_host_with_two_of_its_experts(run, activations):
     play(replace(run, table=replace(run.table, activations=activations)), script)
 
 
+def test_a_kept_pass_gives_the_gradients_of_a_recomputed_one(run):
+    async def script(team):
+        bodies, passes = [], []
+
+        async def answer(incoming):
+            bodies.append(len(incoming.tensors))
+            return await team.hosts[1].answer(incoming)
+
+        await team.answer_with(1, answer)
+        hosted, kept = team.expert(1).hosted, team.hosts[1].kept
+        hosted.module.register_forward_pre_hook(lambda *_: passes.append(1))
+        rows = team.rows(1, 2)
+        for meanwhile, tensors, pass_count in (
+            (lambda: None, [4, 2], 1),
+            (lambda: hosted.move(hosted.flat.clone()), [4, 2], 2),
+            (kept.clear, [4, 2, 6], 2),
+        ):
+            del bodies[:], passes[:]
+            tickets = {}
+            _, versions = await in_thread(team.client.forward, 0, rows, tickets)
+            meanwhile()
+            call = team.client.backward, 0, replace(rows, grad_y=rows.x), versions, Microbatch(0, 0)
+            found = await in_thread(*call, tickets)
+            assert (bodies, len(passes), kept.byte_count) == (tensors, pass_count, 0)
+            assert max(map(error_of, found, await in_thread(*call))) < 0.02
+        assert not team.nodes[0].peer.network.absent
+
+    play(run, script)
+
+
+def test_a_run_of_an_earlier_release_sends_only_the_keys_that_it_knows(run):
+    async def script(team):
+        keys = set()
+
+        async def answer(incoming):
+            reply = await team.hosts[1].answer(incoming)
+            keys.update(incoming.message, reply.message)
+            return reply
+
+        await team.answer_with(1, answer)
+        await in_thread(team.train_step)
+        assert keys == {"layer", "experts", "generations", "backward", "versions"}
+
+    play(replace(run, table=replace(run.table, keep_activations=False)), script)
+
+
 def test_a_microbatch_computes_while_another_waits(run):
     """The host answers only in pairs, in the forward and in the backward pass."""
 

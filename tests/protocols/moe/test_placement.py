@@ -75,6 +75,17 @@ def test_with_an_even_start_no_node_ever_has_more_than_its_share(delay_s: int) -
     assert_each_has_one_host(w)
 
 
+def test_if_moves_pause_the_run_a_joining_node_gets_its_share_of_each_layer_at_once() -> None:
+    uids = [uid for layer in ("ffn0", "ffn1") for uid in Grid(layer, (12,)).uids()]
+    w = World(0, uids, seed=1, start=1)
+    for count in (1, 2, 3):
+        w.join(f"n{count}").core.safeguard.needs_all = True
+        w.run(12)
+        for node in w.nodes.values():
+            assert list(Counter(uid.layer for uid in node.experts).values()) == [12 // count] * 2
+    assert not w.lost
+
+
 def test_an_even_start_does_not_wait_forever_for_a_node_that_creates_nothing() -> None:
     w = world(nodes=3)
     for node in w.nodes.values():

@@ -6,6 +6,7 @@ import pytest
 import torch
 from torch import nn
 
+from murmura.moe.huggingface.model import GatedExpert
 from murmura.protocols.run.optimizer import MuonSpec
 from murmura.swarm.hosting import muon
 from murmura.swarm.hosting.module import HostedModule
@@ -60,6 +61,18 @@ def test_with_the_same_polynomial_it_matches_torchs_muon_and_adam(monkeypatch):
     for name, view in ours.layout.views(ours.flat).items():
         atol = 5e-3 if name.startswith(("up", "down")) else 1e-5  # torch iterates in bfloat16
         torch.testing.assert_close(view, theirs.get_parameter(name), rtol=0, atol=atol)
+
+
+@pytest.mark.parametrize("is_stacked", [False, True])
+def test_with_a_scale_of_their_own_experts_use_adam(is_stacked):
+    module = GatedExpert({"down_proj": torch.zeros(4, 8)})
+    if is_stacked:
+        experts = nn.ParameterDict({"down_proj": torch.zeros(2, 4, 8)})
+        module = nn.ModuleDict({"mlp": nn.ModuleDict({"experts": experts})})
+    hosted = HostedModule(module, MuonSpec(kind="muon", expert_scale=0.5))
+    gradient = torch.linspace(-1, 1, len(hosted.flat))
+    hosted.apply(gradient, rate=0.1)
+    torch.testing.assert_close(hosted.flat, -0.05 * gradient.sign())
 
 
 def test_a_snapshot_resumes_exactly():
