@@ -63,7 +63,8 @@ def step_time(
     """Forecast a step from one machine's samples per second with the whole model.
 
     Args:
-      overhead_s: the part of that machine's step that does not depend on the batch.
+      overhead_s: the part of that machine's step that does not depend on the batch. With 0, the
+        speed is a sustained one, which is taken to include the handling of calls.
     """
     spec = run.settings(MoeSpec)
     model = sizes_of(run)
@@ -73,7 +74,7 @@ def step_time(
     in_flight = min(spec.microbatches, pace.local_batch) if model.has_tokenizer else 1
     compute_s = _compute_s(pace, rates[0], overhead_s)
     calls = 2 * model.layers * in_flight * min(nodes, math.prod(spec.grid))
-    busy_s = compute_s + calls * _CALL_S
+    busy_s = compute_s + (calls * _CALL_S if overhead_s else 0.0)
     calls_s = _call_bytes(pace) / free_bytes_s
     interval = pace.interval(busy_s + calls_s, free_bytes_s)
     pushed = pace.push_bytes / interval + pace.once_bytes / pace.local_steps

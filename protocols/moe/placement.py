@@ -218,7 +218,7 @@ class Placement:
             case HandOverOffered(_, peer, offer, uid):
                 return self._hand_over_offered(peer, offer, uid)
             case HandedOver():
-                return [*self._handed_over(event), *self._next_moves()]
+                return (*self._handed_over(event), *self._next_moves())
             case GivenUp(_, uid):
                 self._memory[uid].is_given_up = self._memory[uid].missing_since_s is not None
                 return ()

@@ -16,6 +16,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
+import numpy as np
 import torch
 from torch import Tensor
 
@@ -31,6 +32,8 @@ _UNDIVIDED_BLOCKS: Final = 8
 _SPARE_SHARES: Final = 4
 _FAULT_BYTES: Final = 2 << 20
 """One page fault may map an aligned range of this size."""
+_HUGE_PAGES_BYTES: Final = 64 << 20
+"""Unlike torch, numpy asks for huge pages, which halves the time to fill a new vector."""
 
 _addresses: Final = weakref.WeakKeyDictionary[mmap.mmap, int]()
 _offloaded: Final = weakref.WeakKeyDictionary[torch.UntypedStorage, Path]()
@@ -97,9 +100,13 @@ def offloaded(elements: int, dtype: torch.dtype, folder: Path | None) -> Tensor:
 
 def empty_like(vector: Tensor, dtype: torch.dtype | None = None) -> Tensor:
     """Like torch's, except for an `offloaded` vector."""
-    if (folder := _folder_of(vector)) is None:
-        return torch.empty_like(vector, dtype=dtype)
-    return offloaded(len(vector), dtype or vector.dtype, folder)
+    dtype = dtype or vector.dtype
+    if (folder := _folder_of(vector)) is not None:
+        return offloaded(len(vector), dtype, folder)
+    byte_count = vector.numel() * dtype.itemsize
+    if vector.is_cpu and byte_count >= _HUGE_PAGES_BYTES:
+        return torch.from_numpy(np.empty(byte_count, np.uint8)).view(dtype).view(vector.shape)
+    return torch.empty_like(vector, dtype=dtype)
 
 
 def _folder_of(vector: Tensor) -> Path | None:
