@@ -13,8 +13,11 @@ from murmura.swarm.planning.tables import Commented, ModeTable, Table, Workload,
 
 _BYTE_EXPERTS: Final = 8
 _AVERAGE_EVERY: Final = 8
-_OVERLAP_FLOPS_MIN: Final = 5e9
+_OVERLAP_FLOPS_MIN: Final = 5e8
 """Per layer and step. Below it, the further calls take longer than the computation that they hide."""
+_NARROW_WIDTH: Final = 512
+_NARROW_OVERLAP_FLOPS_MIN: Final = 5e9
+"""Likewise below that width. At 224 and 2e9, overlapping took a quarter more CPU time."""
 _STATE_BYTES: Final = 12
 """Per parameter of a backup: the weight and two moments."""
 _BACKUP_BYTES_PER_S: Final = 2e6
@@ -43,7 +46,8 @@ def _model_experts(model: HuggingFaceSpec, tokens: float) -> Table:
     """`tokens` are those of one member's step."""
     assert model.mixture is not None
     microbatches = Commented(2, "in flight: one computes while the others wait for experts")
-    if tokens * token_flops(model) < _OVERLAP_FLOPS_MIN * model.layers:
+    least = _NARROW_OVERLAP_FLOPS_MIN if model.width < _NARROW_WIDTH else _OVERLAP_FLOPS_MIN
+    if tokens * token_flops(model) < least * model.layers:
         microbatches = Commented(1, "steps this small would lose time by overlapping")
     return {
         "grid": Commented([model.mixture.experts], "these three repeat the model's config"),
