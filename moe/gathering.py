@@ -81,7 +81,7 @@ class LiveExperts:
         raise ExportRefusedError(f"expert {uid} cannot be fetched: {problem}")
 
     async def parameters(self, uid: ExpertUID) -> tuple[int, Mapping[str, Tensor]]:
-        """Like `state`, without the optimizer's, which only a host of an earlier release sends."""
+        """Like `state`, for the parameters. A host of an earlier release sends the whole state."""
         resources = self.resources
         own = self.peer.server.experts.get(uid)
         if own is not None and not own.replica:

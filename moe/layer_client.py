@@ -127,18 +127,18 @@ class LayerClient:
             if not (wanted := list(pending & generations.keys())):
                 continue
             backward = None
+            ticket = 0
             if work.microbatch is not None:
                 versions = tuple(work.versions.get(expert, 0) for expert in generations)
                 backward = BackwardPass(work.microbatch, versions)
+                ticket = (work.tickets or {}).pop(_share(host, wanted), 0)
             call = LayerCall(
                 work.layer,
                 tuple(generations),
                 tuple(generations.values()),
                 backward,
                 keep=backward is None and work.tickets is not None,
-                ticket=work.tickets.pop(_share(host, wanted), 0)
-                if backward and work.tickets
-                else 0,
+                ticket=ticket,
             )
             index, rows = work.rows.restricted(torch.isin(work.rows.choices, torch.tensor(wanted)))
             yield index, Exchange(host, call, rows)

@@ -3,7 +3,9 @@
 import pytest
 import torch
 
+from murmura.protocols.run.optimizer import MuonSpec
 from murmura.swarm.hosting.device import precision
+from murmura.swarm.hosting.module import HostedModule
 from testkit.swarm.huggingface.experts import TOKENS, mixture, trained
 from tests.devices.card import CARD
 
@@ -24,3 +26,15 @@ def test_a_mixture_has_the_gradient_of_the_cpu(card, kind, bits, rank, capabilit
     found = gradient(mixture(kind, bits=bits, rank=rank), CARD)
     assert found.dist(expected) < error * expected.norm()
     card.assert_products()
+
+
+def test_muon_with_adam_for_the_experts_takes_the_step_of_the_cpu(card):
+    spec = MuonSpec(kind="muon", expert_scale=0.2)
+    on_cpu, on_card = (
+        HostedModule(mixture("qwen3_moe", bits=32, rank=0), spec, device=device)
+        for device in ("cpu", str(CARD))
+    )
+    direction = torch.randn_like(on_cpu.flat)
+    for hosted in (on_cpu, on_card):
+        hosted.apply(direction, rate=0.1)
+    torch.testing.assert_close(on_card.flat.cpu(), on_cpu.flat, rtol=0, atol=1e-3)
