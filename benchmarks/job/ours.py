@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 import time
 from collections.abc import Sequence
@@ -17,10 +16,10 @@ from murmura.node.errors import NodeError
 from murmura.node.machine.control.local import MURMURA, LocalNode
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.run import RunSpec
+from testkit.node.create.report import stated_seconds
 
 TIMEOUT_S: Final = 3600.0
 _POLL_S: Final = 1.0
-_UNITS: Final = {"d": 86400, "h": 3600, "min": 60, "s": 1}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,15 +81,6 @@ def run_job(folder: Path, nodes: int, arguments: Sequence[str | Path]) -> Job:
         first_step_s=min(steps_s, default=ended_s) - began_s,
         last_step_s=max(steps_s, default=ended_s) - began_s,
     )
-
-
-def stated_seconds(report: str, nodes: int) -> float:
-    """Return the forecast in the report of `new`, for one machine or several on a fast network."""
-    where = "this machine" if nodes == 1 else f"{nodes} [^;]* a local network"
-    found = re.search(rf"^Time\b.*?((?:\d+ \w+ )+)on {where}", report, re.MULTILINE)
-    if found is None:
-        raise NodeError("`murmura new` has stated no time", report)
-    return sum(int(count) * _UNITS[unit] for count, unit in re.findall(r"(\d+) (\w+)", found[1]))
 
 
 def _steps_until_exit(node: LocalNode, mode: str) -> list[float]:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 BATCH_ROWS: Final = 16
 _ROW_TOKENS: Final = 512
 """A batch has fewer rows if they are longer than this, which bounds its key-value cache."""
-_TIMED_TOKENS: Final = 8
+_TIMED_TOKENS: Final = 4
 
 
 class Pace:

@@ -35,7 +35,7 @@ _REASONING_TOKENS: Final = 512
 _FIRST_ROWS: Final = 3
 """Few enough for a short run, and their time shows how many more fit."""
 _SECONDS_MIN: Final = 2.0
-_GRACE_S: Final = 4.0
+_GRACE_S: Final = 8.0
 """Questions that have begun may end this late, so that their time is not wasted."""
 
 
@@ -96,13 +96,19 @@ def seconds_for(run: RunSpec, training_s: float, spent_s: float = 0.0) -> float:
 
 
 def sampled_general(
-    questions: Sequence[Question], *, before: Ask, after: Ask, rows: int, seconds: float
+    questions: Sequence[Question],
+    *,
+    before: Ask,
+    after: Ask,
+    rows: int,
+    seconds: float,
+    first_rows: int = _FIRST_ROWS,
 ) -> GeneralScore | None:
     """Ask both models the same questions, up to `rows` at once. None if there is time for none."""
     deadline_s = time.monotonic() + seconds
     limit_s = deadline_s + _GRACE_S
     known: list[tuple[bool, bool]] = []
-    count = _FIRST_ROWS
+    count = first_rows
     while count > 0 and (chosen := questions[len(known) :][: min(count, rows)]):
         began_s = time.monotonic()
         if not ((old := before(chosen, limit_s)) and (new := after(chosen, limit_s))):

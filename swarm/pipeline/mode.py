@@ -13,6 +13,7 @@ from typing import Any, Final
 import trio
 from torch import Tensor
 
+from murmura.protocols.answers import Answers
 from murmura.protocols.divergence import HALTED, Divergence
 from murmura.protocols.founding import ADMISSION
 from murmura.protocols.frames import Limits
@@ -33,6 +34,7 @@ from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.answers.final import FinalScore
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.sequences import RunText
 from murmura.swarm.data.source import as_text
 from murmura.swarm.mode import (
     ExportRefusedError,
@@ -97,6 +99,7 @@ _STEPS_LATELY: Final = 64
 _REST_SHARE: Final = 1 / 3
 """The fraction of a drain's time reserved for deciding the step in flight, so that all stages end at the same step."""
 _BACK_REST_S: Final = 4.0
+_POLL_S: Final = 0.25
 _FORCE: Final = "if they are gone for good, use `murmura resume --force`"
 _COMPLETE: Final = "nothing: the run is complete; `murmura export PATH` writes the model"
 
@@ -121,7 +124,7 @@ class PipelineMode:
         self._generation: Generation | None = None
         self._monitor: Monitor | None = None
         self._recutter: StageRecutter | None = None
-        self._samples = Samples()
+        self._samples = Samples(lambda: self._complete and self._score.pending)
         self._presence = Presence(
             context.host,
             context.directory,
@@ -493,6 +496,8 @@ class PipelineMode:
         if peer is not None and peer.restarting is not None and peer.restarting.mutes_ledger:
             because = peer.restarting.core.waiting_because
             is_short = self._spec.copies and because.startswith(INCOMPLETE)
+            if is_short and self._context.siblings:
+                because += " (the nodes of this machine's other devices return by themselves)"
             return f"{because}; {_FORCE}" if is_short else because
         if ledger.record is None and self._context.has_begun():
             return ADMISSION
@@ -712,11 +717,14 @@ class PipelineMode:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(peer.follow_data, peer.shell.prefetch)
             nursery.start_soon(self._samples.run, self._run, text, client)
-            nursery.start_soon(
-                self._score.run,
-                lambda: score_answers(self._run, text, client, self._times.whole_run_s),
-            )
+            nursery.start_soon(self._score.run, lambda: self._score_answers(text, client))
             await self._final.run(peer, self._context.rng, self._context.checkpoints)
+
+    async def _score_answers(self, text: RunText, client: GenerationClient) -> Answers | None:
+        """The score's time is limited, so it starts once the stages have no other work."""
+        while self._final.pending or self._awaits_audit:  # noqa: ASYNC110 - polls
+            await trio.sleep(_POLL_S)
+        return await score_answers(self._run, text, client, self._times.whole_run_s)
 
     def _syncing(self, reason: str) -> None:
         """Called when a stage's state must be loaded, and when this node has been evicted."""

@@ -36,7 +36,7 @@ log = logging.getLogger(__name__)
 
 _SECONDS_MAX: Final = 30.0
 """Longer than in other modes, because each token waits for training calls."""
-_SECONDS_MIN: Final = 3.0
+_POLL_S: Final = 0.25
 _GENERAL_ROWS: Final = 3
 _RETRIES_S: Final = (2.0, 10.0, 60.0)
 _SCORE_RETRIES_S: Final = (2.0, 10.0)
@@ -49,9 +49,13 @@ class Samples:
     """Samples after validations, if it is time to, and at the end.
 
     They follow training instead of holding one step, which would make each stage copy its parameters.
+
+    Args:
+      is_scoring: whether the final score is due. A sample would take part of its limited time.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, is_scoring: Callable[[], bool] = lambda: False) -> None:
+        self._is_scoring = is_scoring
         self.latest: dict[str, Any] | None = None
         self.latest_taught: dict[str, Any] | None = None
         self._due = trio.Event()
@@ -63,30 +67,30 @@ class Samples:
 
     async def run(self, run: RunSpec, text: RunText, client: GenerationClient) -> None:
         """Never raises: training does not depend on samples."""
-        started_s = trio.current_time()
         try:
             await self._due.wait()
             writer = await trio.to_thread.run_sync(
                 _StageWriter, run, text, client, abandon_on_cancel=True
             )
-            while not await self._sample(writer, client, trio.current_time() - started_s):
+            while not await self._sample(writer, client):
                 await self._due.wait()
         except Exception:
             log.exception("no samples")
 
-    async def _sample(
-        self, writer: _StageWriter, client: GenerationClient, training_s: float
-    ) -> bool:
+    async def _sample(self, writer: _StageWriter, client: GenerationClient) -> bool:
         """Return whether the final model has given its sample."""
-        seconds = min(_SECONDS_MAX, max(_SECONDS_MIN, SAMPLE_SHARE * training_s))
+        while self._is_scoring():  # noqa: ASYNC110 - polls
+            await trio.sleep(_POLL_S)
         for retry_s in _RETRIES_S:
             began_s = trio.current_time()
             self._due = trio.Event()
-            self._next_s = began_s + seconds / SAMPLE_SHARE
+            self._next_s = began_s + _SECONDS_MAX / SAMPLE_SHARE
             try:
                 swarm = client.swarm()
                 writer.pinned = swarm.step == swarm.last_step
-                write = partial(write_sample, writer, seconds_max=seconds / len(writer.prompts))
+                write = partial(
+                    write_sample, writer, seconds_max=_SECONDS_MAX / len(writer.prompts)
+                )
                 sample, *taught = [await trio.to_thread.run_sync(write, p) for p in writer.prompts]
             except GenerationError as error:
                 log.debug("no sample: %s", error)
@@ -133,6 +137,7 @@ async def score_answers(
             before=partial(ask_in_turn, untuned),
             after=partial(ask_in_turn, model),
             rows=_GENERAL_ROWS,
+            first_rows=1,
             seconds=seconds,
         )
 

@@ -62,6 +62,8 @@ def test_unusable_models_are_refused(tmp_path):
         with_draft(source, lambda: other, "cpu", print)
     with pytest.raises(ConfigError, match="running a pipeline"):
         with_draft(replace(source, open_verifier=None), lambda: other, "cpu", print)
+    with pytest.raises(ConfigError, match="--draft: there is no directory"):
+        with_draft(source, lambda: tmp_path / "missing", "cpu", print)
     transformers.MambaConfig().save_pretrained(tmp_path / "mamba")
     with pytest.raises(ConfigError, match="recurrent"):
         with_draft(replace(source, folder=tmp_path / "mamba"), lambda: other, "cpu", print)

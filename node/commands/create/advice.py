@@ -25,6 +25,7 @@ _GOALS: Final = {
     "skill": "Teaching a skill ({how}): the model should learn to handle new inputs. If it should"
     " memorize every row instead, use `murmura new PATH --teach facts`",
 }
+_FEW_SAMPLES: Final = 8
 _YEAR_S: Final = 365 * 86400
 
 
@@ -36,6 +37,7 @@ def advice_on(run: RunSpec, choices: Choices, found: Findings) -> Iterator[str]:
     yield from rehearsal_advice(choices, data)
     passes = run.training.steps * run.training.batch / data.sequences
     yield describe_passes(min(passes, data.table.get("passes_max", passes)))
+    yield from _validation_advice(run, data)
     yield from duration_advice(run, choices)
     yield from efficiency_advice(run, choices, found)
     yield from faster_mode_warning(run, choices, found)
@@ -47,6 +49,15 @@ def advice_on(run: RunSpec, choices: Choices, found: Findings) -> Iterator[str]:
         yield f"Warning: {model.folder} has no weights, so the model is trained from scratch"
     if not (found.has_weights or choices.own_data):
         yield from _length_warnings(choices, found, model, passes)
+
+
+def _validation_advice(run: RunSpec, data: Dataset) -> Iterator[str]:
+    samples = run.training.evaluation_samples
+    if run.validates and samples < min(_FEW_SAMPLES, data.validation_sequences):
+        yield (
+            f"To save time, this short run's validation loss covers {samples} of"
+            f" {data.validation_sequences:,} sequences; `murmura eval` gives a better estimate"
+        )
 
 
 def _sharing_advice(choices: Choices, *, pretrained: bool) -> Iterator[str]:

@@ -20,7 +20,7 @@ _LOCAL_BYTES_S: Final = 1e9 / 8
 
 
 def duration_advice(run: RunSpec, choices: Choices) -> Iterator[str]:
-    """Yield one line, for one machine if that can train the run, and for the smallest group."""
+    """Forecast for one machine if that can train the run, and for the smallest group."""
     if (model := run.model.transformer) is None:
         return
     compute, machine = _machine(choices, model.width)
@@ -40,6 +40,11 @@ def duration_advice(run: RunSpec, choices: Choices) -> Iterator[str]:
             local = _duration(run, Hardware(compute, _LOCAL_BYTES_S), nodes)
             cases.append(f"{local} on {group} in a local network, or {linked} with {hardware.link}")
     yield f"Time for the whole job: about {'; '.join(cases)}"
+    if choices.hours and not choices.tflops:
+        yield (
+            "The length for --hours assumes a standard CPU speed, so that the same command gives the"
+            " same run. To correct it, change the hours in proportion"
+        )
 
 
 def _machine(choices: Choices, width: int) -> tuple[FlopRate, str]:

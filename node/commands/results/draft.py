@@ -38,7 +38,11 @@ def with_draft(
         raise ConfigError("--draft needs a run of a Hugging Face model", "omit --draft")
     config = open_config(source.folder)
     _require_rewinding(config, "the run's model", "omit --draft")
-    small = open_model(locate(), device)
+    if not (place := locate().expanduser()).exists():
+        raise ConfigError(
+            f"--draft: there is no directory {place}", "name a model's directory or its Hub name"
+        )
+    small = open_model(place, device)
     if small.tokenizer is None or not _share_tokens(source.folder, small):
         raise ConfigError("the draft model's vocabulary differs from the run's", _SAME_FAMILY)
     network: Any = small.module.network

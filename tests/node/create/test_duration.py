@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from benchmarks.job.ours import stated_seconds
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.drafting import draft_run
 from murmura.node.commands.create.job_time import duration_advice
@@ -17,6 +16,7 @@ from murmura.node.stored.forecast.plan import plan_for
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LoraSpec
 from testkit.node.create.findings import findings
+from testkit.node.create.report import stated_seconds
 
 MODEL = HuggingFaceSpec(
     kind="huggingface",

@@ -10,6 +10,7 @@ from murmura.node import exit_codes
 from murmura.node.commands.cli.entry import run as cli
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.drafting import draft_run
+from murmura.node.commands.create.job_time import duration_advice
 from murmura.node.commands.create.members import efficiency_advice
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.modes import info_of
@@ -75,7 +76,9 @@ def test_plan_gives_the_time_that_new_states_for_the_same_options(planned, mode)
     draft = drafted(mode, **options)
     (said,) = efficiency_advice(draft.run(), Choices(**options), findings(DENSE))
     plan = planned(draft, "--members 4 --tflops 2 --upload 100Mbit")
-    assert f"about {duration(plan['seconds'])}. One would need {plan['speedup']:.1f} times" in said
+    assert f"the same loss {plan['speedup']:.1f} times as fast" in said
+    (said,) = duration_advice(draft.run(), Choices(**options))
+    assert f"about {duration(plan['job_seconds'])} on 4 machines" in said
 
 
 @pytest.mark.parametrize("mode", ["collective", "gossip", "pipeline", "moe"])

@@ -129,7 +129,7 @@ def test_without_time_for_a_row_there_is_no_score(score):
     assert score(1)[0] is None
 
 
-@pytest.mark.parametrize(("expected", "tokens"), [(0, 51), (40, 51), (100, 8)])
+@pytest.mark.parametrize(("expected", "tokens"), [(0, 51), (40, 51), (100, 4)])
 def test_answers_that_cannot_end_in_time_are_given_up_early(monkeypatch, expected, tokens):
     clock = itertools.count(11)  # the prompt takes ten seconds, and a token one
     monkeypatch.setattr(asking, "time", SimpleNamespace(monotonic=lambda: next(clock)))

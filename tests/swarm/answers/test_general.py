@@ -1,4 +1,5 @@
 import math
+import time
 
 from murmura.node.commands.evaluation.general import general_report
 from murmura.node.commands.evaluation.report import report_lines
@@ -43,3 +44,11 @@ def test_eval_shows_the_answers_that_were_lost():
     assert text.startswith("Lost general answer: Day 1?\n  before    7\n")
     assert text.endswith("4 of 6 known (66%)   3 of 6 known (50%)")
     assert (text.count("Lost"), text.count("\x1b")) == (1, 0)
+
+
+def test_a_short_run_finishes_the_questions_that_it_has_begun_and_asks_no_more():
+    def late(asked, deadline_s):
+        return ["7"] * len(asked) if deadline_s > began_s + 3 else None
+
+    began_s = time.monotonic()
+    assert sampled_general(QUESTIONS, before=late, after=late, rows=16, seconds=0.0).asked == 3
