@@ -31,6 +31,8 @@ _TRANSFERS: Final = 5
 _FORWARD_TRANSFERS: Final = 2
 _CALL_S: Final = 0.005
 """The CPU time of both ends of a call besides the arithmetic, as measured with 500 rows."""
+_EXPERT_S: Final = 0.0015
+"""What each expert of a call adds to that."""
 _LOCAL_BYTES_S: Final = 1e9 / 8
 """A link of this speed is taken to be a local network."""
 _LOCAL_ROUND_TRIP_S: Final = 0.001
@@ -73,8 +75,9 @@ def step_time(
     free_bytes_s = upload_bytes_s - backup_bytes_s
     in_flight = min(spec.microbatches, pace.local_batch) if model.has_tokenizer else 1
     compute_s = _compute_s(pace, rates[0], overhead_s)
-    calls = 2 * model.layers * in_flight * min(nodes, math.prod(spec.grid))
-    busy_s = compute_s + (calls * _CALL_S if overhead_s else 0.0)
+    experts = math.prod(spec.grid)
+    layer_s = min(nodes, experts) * _CALL_S + experts * _EXPERT_S
+    busy_s = compute_s + (2 * model.layers * in_flight * layer_s if overhead_s else 0.0)
     calls_s = _call_bytes(pace) / free_bytes_s
     interval = pace.interval(busy_s + calls_s, free_bytes_s)
     pushed = pace.push_bytes / interval + pace.once_bytes / pace.local_steps
@@ -82,7 +85,7 @@ def step_time(
     round_trip_s = _LOCAL_ROUND_TRIP_S if upload_bytes_s >= _LOCAL_BYTES_S else ASSUMED_ROUND_TRIP_S
     latency_s = 2 * model.layers * round_trip_s if nodes > 1 else 0.0
     path_s = (busy_s + calls_s) / in_flight + latency_s
-    step_s = max(compute_s, link_s, path_s, spec.batch_every_s)
+    step_s = max(busy_s, link_s, path_s, spec.batch_every_s)
     parts_s = {
         "their own speed": busy_s,
         "the upload link: remote experts need a fast network": link_s,
