@@ -13,8 +13,6 @@ from murmura.swarm.planning.tables import Commented, ModeTable, Table, Workload,
 
 _BYTE_EXPERTS: Final = 8
 _AVERAGE_EVERY: Final = 8
-_SHORT_RUN_STEPS: Final = 100
-"""A shorter run averages twice as often, because its trunks drift apart quickly throughout."""
 _OVERLAP_FLOPS_MIN: Final = 5e8
 """Per layer and step. Below it, the further calls take longer than the computation that they hide."""
 _NARROW_WIDTH: Final = 512
@@ -35,12 +33,11 @@ def _table(work: Workload) -> Table:
         tokens = work.batch * work.sample_tokens / (work.members or 1)
         experts = _model_experts(work.model, tokens)
     recipe = recipe_name(pretrained=work.pretrained) if work.divides_work else None
-    every = _AVERAGE_EVERY // 2 if work.steps < _SHORT_RUN_STEPS else _AVERAGE_EVERY
     return {
         **experts,
         **host_keys(work.model, work.members or 1, work.upload_bytes_s),
         "recipe": Commented(recipe, "members divide the work, and end with one model"),
-        "average_every": Commented(every, "steps between averages of all but the experts"),
+        "average_every": Commented(_AVERAGE_EVERY, "steps between averages of all but the experts"),
         "trunk_codec": Commented("e3m0", "those travel as 4-bit differences"),
     }
 
