@@ -42,7 +42,7 @@ def duration_advice(run: RunSpec, choices: Choices) -> Iterator[str]:
     yield f"Time for the whole job: about {'; '.join(cases)}"
     if choices.hours and not choices.tflops:
         yield (
-            "The length for --hours assumes a standard CPU speed, so that the same command gives the"
+            "`murmura new PATH --hours N` assumes a standard CPU speed, so that it always gives the"
             " same run. To correct it, change the hours in proportion"
         )
 
