@@ -23,11 +23,12 @@ from testkit.node.processes import daemons
 from testkit.node.short_runs import EXPORT_KEYS
 from testkit.patience import PATIENCE_S
 
-pytestmark = [pytest.mark.process, pytest.mark.guard]
+pytestmark = pytest.mark.process
 
 ENDLESS = 100_000
 
 
+@pytest.mark.guard
 @pytest.mark.parametrize("mode", MODES)
 def test_a_run_from_start_to_finish(mode, tmp_path_factory):
     with daemons() as started:

@@ -15,7 +15,7 @@ STEPS = 60
 
 
 def test_a_tuned_answer_from_a_model_that_no_process_holds(machines):
-    new, start, invite, join, serve = commands(PAGE)
+    new, start, invite, join, serve, _ = commands(PAGE)  # the contract of all modes tests drafts
     (program,) = blocks(PAGE, "python")
     founder, joiner = machines
     base = write_chat_model(founder)
