@@ -18,6 +18,7 @@ from trl import SFTConfig, SFTTrainer
 
 def main(model: str, job_file: str, output: str) -> None:
     job = json.loads(Path(job_file).read_text())
+    validates = bool(job["validation"])  # a table of facts has no rows to spare
     torch.set_num_threads(1)
     # On a CPU, padded batches, bfloat16 and checkpointing are all slower.
     config = SFTConfig(
@@ -29,8 +30,8 @@ def main(model: str, job_file: str, output: str) -> None:
         num_train_epochs=1,
         per_device_train_batch_size=1,
         per_device_eval_batch_size=1,
-        eval_strategy="epoch",
-        eval_on_start=True,
+        eval_strategy="epoch" if validates else "no",
+        eval_on_start=validates,
         save_strategy="no",
         report_to="none",
         disable_tqdm=True,
@@ -40,7 +41,7 @@ def main(model: str, job_file: str, output: str) -> None:
         model,
         args=config,
         train_dataset=Dataset.from_list(job["training"]),
-        eval_dataset=Dataset.from_list(job["validation"]),
+        eval_dataset=Dataset.from_list(job["validation"]) if validates else None,
         peft_config=LoraConfig(target_modules="all-linear", task_type="CAUSAL_LM", **job["lora"]),
     )
     trainer.train()

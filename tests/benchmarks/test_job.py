@@ -16,7 +16,7 @@ def test_a_daemon_and_two_stages_run_from_new_to_an_export_that_peft_scores(tmp_
     from benchmarks.job import tuning
 
     rows = [
-        json.dumps({"question": f"What is {n} + 1?", "answer": "We count on. " * 20 + f"{n + 1}"})
+        json.dumps({"question": f"What is {n} + 1?", "answer": f"It is {n + 1}."})
         for n in range(100)
     ]
     (tmp_path / "train.jsonl").write_text("\n".join(rows[:60]))
