@@ -49,10 +49,14 @@ class Access:
     Args:
       names: the allowed host names, besides localhost and IP addresses.
       token: the required token; empty if only this machine can connect.
+      public: the paths that need no token.
+      token_hint: where to find the token.
     """
 
     names: frozenset[str] = frozenset()
     token: str = field(default="", repr=False)
+    public: frozenset[str] = frozenset({METRICS})
+    token_hint: str = "it is in the file `http-token`"
 
     def refusal(self, asked: Asked) -> Refusal | None:
         """Return why this request is refused, or None if it is allowed."""
@@ -68,8 +72,8 @@ class Access:
         # A link to the page may be followed from anywhere; what another page loads on its own may not.
         if asked.fetch_site in ("cross-site", "same-site") and asked.fetch_mode != "navigate":
             return Refusal(403, "cross-origin request refused")
-        if self.token and asked.path != METRICS and not self.accepts(asked.tokens):
-            return Refusal(401, "the token is missing or wrong: it is in the file `http-token`")
+        if self.token and asked.path not in self.public and not self.accepts(asked.tokens):
+            return Refusal(401, f"the token is missing or wrong: {self.token_hint}")
         return None
 
     def _knows(self, host: str) -> bool:

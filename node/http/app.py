@@ -21,6 +21,7 @@ log = logging.getLogger(__name__)
 
 Problem = Callable[[], str]
 """Returns why a probe fails, or an empty string."""
+Source = Callable[[], dict[str, Any]]
 
 _PAGE: Final = {"/": "page.html", "/page.css": "page.css", "/page.js": "page.js"}
 _TYPES: Final = {
@@ -56,16 +57,27 @@ def build_app(shown: Shown, access: Access, *, cookie: str) -> QuartTrio:
     Args:
       cookie: the name of the token cookie. Browsers share cookies between ports of one host.
     """
-    app = QuartTrio("murmura.node.http", static_folder=None)
-    app.config["MAX_CONTENT_LENGTH"] = 0  # nothing here takes a body
-    app.config["PROVIDE_AUTOMATIC_OPTIONS"] = False
-    _guard(app, access, cookie)
+    app = _guarded_app(access, cookie)
     _for_machines(app, shown)
-    _for_people(app, shown, cookie)
+    _page_files(app, cookie)
+    _page_data(app, shown.status, shown.history)
     return app
 
 
-def _guard(app: QuartTrio, access: Access, cookie: str) -> None:
+def build_control_app(*, status: Source, history: Source, secret: str) -> QuartTrio:
+    """Return the control page. All but its static files need the secret as a Bearer token."""
+    hint = "open the link that `murmura status --page` prints"
+    app = _guarded_app(Access(token=secret, public=frozenset(_PAGE), token_hint=hint), cookie="")
+    _page_files(app, cookie="")
+    _page_data(app, status, history)
+    return app
+
+
+def _guarded_app(access: Access, cookie: str) -> QuartTrio:
+    app = QuartTrio("murmura.node.http", static_folder=None)
+    app.config["MAX_CONTENT_LENGTH"] = 0
+    app.config["PROVIDE_AUTOMATIC_OPTIONS"] = False
+
     @app.before_request
     async def refuse() -> Response | None:
         refusal = access.refusal(current_request(cookie))
@@ -84,6 +96,8 @@ def _guard(app: QuartTrio, access: Access, cookie: str) -> None:
     async def harden(response: Response) -> Response:
         response.headers.update(_HEADERS)
         return response
+
+    return app
 
 
 def current_request(cookie: str = "") -> Asked:
@@ -128,7 +142,7 @@ def _for_machines(app: QuartTrio, shown: Shown) -> None:
         return Response(body, content_type=content_type)
 
 
-def _for_people(app: QuartTrio, shown: Shown, cookie: str) -> None:
+def _page_files(app: QuartTrio, cookie: str) -> None:
     folder = resources.files("murmura.node.http") / "page"
 
     def static(name: str) -> Callable[[], Any]:
@@ -147,7 +161,7 @@ def _for_people(app: QuartTrio, shown: Shown, cookie: str) -> None:
     @app.get("/")
     async def front() -> Response:
         token = request.args.get("token")
-        if token is None:
+        if token is None or not cookie:
             answer: Response = await page()
             return answer
         # Keep the token out of the address bar and history; the page continues with the cookie.
@@ -155,14 +169,16 @@ def _for_people(app: QuartTrio, shown: Shown, cookie: str) -> None:
         response.set_cookie(cookie, token, httponly=True, samesite="Lax")
         return response
 
+
+def _page_data(app: QuartTrio, read_status: Source, read_history: Source) -> None:
     @app.get("/api/status")
     async def status() -> Response:
-        report = shown.status()  # already redacted, so that the view cannot reveal more
+        report = read_status()  # already redacted, so that the view cannot reveal more
         return _json(report | {"view": asdict(view_of(report))})
 
     @app.get("/api/history")
     async def history() -> Response:
-        return _json(shown.history())
+        return _json(read_history())
 
 
 def _text(text: str, status: int) -> Response:

@@ -219,8 +219,7 @@ async def serve(
             infrastructure.start_soon(machine.lag.run)
             infrastructure.start_soon(beat, participation, supervisor)
             infrastructure.start_soon(watch_health, participation)
-            if config.http_listen:
-                await infrastructure.start(_serve_http, participation)
+            await _start_http(participation, infrastructure)
             if opened is not None:
                 machine.pausing.embedded = True
                 opened(participation)
@@ -255,6 +254,16 @@ def _report_end(participation: Participation, *, aloud: bool) -> None:
         participation.checkpoints.require_written()
         line = complete_hints(terminal.checkpoint_line(participation))
         log.info("stopped: %s", line, extra=logs.DISPLAY)
+
+
+async def _start_http(participation: Participation, nursery: trio.Nursery) -> None:
+    config = participation.machine.config
+    if config.http_listen:
+        await nursery.start(_serve_http, participation)
+    if config.page:
+        from murmura.node.daemon.monitoring.control_page import serve_page
+
+        await nursery.start(serve_page, participation)
 
 
 async def _serve_http(

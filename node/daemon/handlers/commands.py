@@ -26,6 +26,7 @@ from murmura.node.errors import ControlError, file_error
 from murmura.node.machine.control.server import Handler, Params
 from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.logs import utc_text
+from murmura.node.machine.host.page_link import page_link
 from murmura.node.machine.p2pd.overlay import on_overlay, overlay_interfaces
 from murmura.protocols.bans import BAN_S
 from murmura.protocols.ids import PeerID
@@ -51,6 +52,7 @@ def command_table(participation: Participation) -> dict[str, Handler]:
         "members": partial(member_rows, participation),
         "id": commands.id,
         "invite": commands.invite,
+        "page": commands.page,
         "connect": commands.connect,
         "drain": commands.drain,
         "ended": commands.ended,
@@ -139,6 +141,13 @@ class _Commands:
             "command": command.text(invite.to_text()),
             "note": command.note or None,
         }
+
+    async def page(self, params: Params) -> dict[str, Any]:
+        if not (self._machine.config.page and (link := page_link(self._machine.paths.state_dir))):
+            raise ControlError(
+                "not-now", "this node serves no control page", "start it with `murmura run --page`"
+            )
+        return {"schema_version": SCHEMA_VERSION, "link": link}
 
     async def connect(self, params: Params) -> dict[str, Any]:
         code = str(params.get("code", ""))

@@ -299,7 +299,7 @@ function showMessages(id, messages) {
 }
 
 async function ask(path) {
-  const answer = await fetch(path, { signal: AbortSignal.timeout(10000) });
+  const answer = await fetch(path, { headers: location.hash ? { Authorization: `Bearer ${location.hash.slice(1)}` } : {}, signal: AbortSignal.timeout(10000) });
   if (!answer.ok) throw new Error(`the node returned HTTP ${answer.status}: ${(await answer.text()).trim()}`);
   return answer.json();
 }

@@ -181,8 +181,12 @@ class NodeConfig:
     """Pause while other programs hold more than this much of an NVIDIA GPU's memory."""
     schedule_programs: Annotated[tuple[Annotated[str, Size(1, 256)], ...], Size(0, 64)] = ()
     """Pause while a program with one of these names is running."""
+    keep_awake: bool = True
+    """Keep the machine from sleeping while it trains."""
     tensorboard_dir: Annotated[str, Size(0, 4096)] = ""
     """Also write metrics here, as TensorBoard event files. Needs the extra `tensorboard`."""
+    page: bool = False
+    """Serve the control page on a free loopback port."""
     http_listen: Annotated[str, Size(0, 64)] = ""
     """A port of loopback, or an IP address and a port: metrics, health and a page. Empty: none; it costs 13 MB."""
     http_hosts: Annotated[tuple[Annotated[str, Size(1, 255)], ...], Size(0, 16)] = ()

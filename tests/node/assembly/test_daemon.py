@@ -19,6 +19,7 @@ from murmura.node.machine.control.client import ControlClient
 from murmura.node.machine.control.server import listen
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.host.page_link import page_link, stored_link
 from murmura.node.machine.host.paths import Paths
 from murmura.node.machine.network import Network
 from murmura.node.services import Service
@@ -232,3 +233,27 @@ def test_without_the_setting_nothing_of_http_is_there(tmp_path: Path) -> None:
         await scene.ask("drain")
 
     Scene(tmp_path).play(script)
+
+
+def test_the_page_link_is_private_and_outlasts_a_restart(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    links = []
+
+    async def script(scene: Scene, nursery: trio.Nursery) -> None:
+        training = await scene.trained()
+        status = await scene.ask("status")
+        state_dir = Path(status["node"]["state_dir"])
+        links.append(link := stored_link(state_dir))
+        assert link is not None
+        assert (await scene.ask("page"))["link"] == page_link(state_dir) == link.url
+        assert (state_dir / "page-link").stat().st_mode & 0o777 == 0o600
+        assert (await get(link.port, "/")).status == 200
+        assert link.secret not in f"{status}{caplog.text}"
+        training.can_drain.set()
+        await scene.ask("drain")
+
+    caplog.set_level("DEBUG")
+    for _ in range(2):
+        Scene(tmp_path, page=True).play(script)
+    assert links[0] == links[1]

@@ -118,6 +118,7 @@ _SETTINGS = {
         "schedule_idle_load": ("CORES", "Pause while other programs use more cores than this."),
         "schedule_gpu_mb": ("MB", "Pause while other programs use more GPU memory than this."),
         "schedule_programs": ("NAME", "Pause while this program is running."),
+        "keep_awake": ("", "Keep the machine from sleeping while it trains."),
         "stall_timeout_s": ("SECONDS", "Fail liveness after this long without progress."),
         "drain_s": ("SECONDS", "Timeout for a graceful shutdown."),
         "notices": (
@@ -127,6 +128,7 @@ _SETTINGS = {
         "notices_address": ("URL", "Metadata server to poll instead of 169.254.169.254."),
     },
     "Monitoring": {
+        "page": ("", "Serve a control page on loopback; `murmura status --page` prints its link."),
         "tensorboard_dir": ("DIR", "Write metrics for TensorBoard to this directory."),
         "http_hosts": ("NAME", "Additional host name that the status page accepts."),
         "transport_metrics_listen": (

@@ -31,6 +31,7 @@ _WATCH_S = 1.0
     is_flag=True,
     help="Show a live display until Ctrl-C. Without a terminal, print a report every second.",
 )
+@click.option("--page", is_flag=True, help="Print the secret link to the node's control page.")
 @click.option(
     "--peer",
     metavar="MULTIADDR",
@@ -50,6 +51,7 @@ def command(
     peer: str | None,
     join: str | None,
     node: ChosenNode,
+    page: bool = False,
 ) -> int:
     """Show a node's training progress and health.
 
@@ -58,6 +60,10 @@ def command(
 
     Exits with code 0 if the node is healthy, 3 if it is not running and 4 if it is unhealthy.
     """
+    if page:
+        if everything or watch or peer or join:
+            raise click.UsageError("--page conflicts with --all, --watch, --peer and --join")
+        return _show_page_link(node, as_json=as_json)
     if peer is not None:
         return _show_peer(peer, join, as_json=as_json)
     if join is not None:
@@ -80,6 +86,16 @@ def _connect(node: ChosenNode) -> ControlClient:
         from murmura.node.stored.catalogue import with_stored_runs
 
         raise with_stored_runs(error, node.paths()) from error
+
+
+def _show_page_link(node: ChosenNode, *, as_json: bool) -> int:
+    with _connect(node) as client:
+        answer = client.call("page")
+    if as_json:
+        print_json(answer)
+    else:
+        click.echo(answer["link"])
+    return exit_codes.OK
 
 
 def _watch(connect_to_node: Callable[[], ControlClient]) -> int:
