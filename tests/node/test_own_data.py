@@ -3,6 +3,7 @@
 import hashlib
 import json
 from collections import Counter
+from unittest.mock import Mock
 
 import msgpack
 import numpy as np
@@ -16,8 +17,12 @@ from murmura.node.commands.cli.render import status_lines
 from murmura.node.daemon.monitoring.http_server import open_server
 from murmura.node.daemon.monitoring.status import build_status
 from murmura.node.machine.host.http_address import HttpAddress
+from murmura.protocols.collective.events import BeginRound, TrainStep
+from murmura.protocols.collective.plan import report_of
 from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
+from murmura.protocols.run.quota import Quota
+from murmura.swarm.collective.workloads.fixed import FixedWorkload, QuotaWorkload
 from murmura.swarm.data.chat import derive
 from murmura.swarm.tokenizers.loading import load_tokenizer
 from testkit.fakes.directory import MemoryDirectory
@@ -91,6 +96,10 @@ def test_members_train_together_and_send_nothing_of_their_text(tmp_path, sent, m
     monkeypatch.setattr(Ledger, "accept", lambda _, step, samples: credited.update(samples))
     files = write_text(tmp_path, "one", 100), write_text(tmp_path, "two", 20)
     write_run(tmp_path, files[0].parent, mode=mode, members=2, fedprox=0.01)
+    batches, train = [], QuotaWorkload.train
+    monkeypatch.setattr(
+        QuotaWorkload, "train", lambda *step: batches.append(done := train(*step)) or done
+    )
     reports = train_pair(tmp_path, data=str(files[1].parent))
 
     hashes = [new(file).data.sha256 for file in files]
@@ -104,9 +113,12 @@ def test_members_train_together_and_send_nothing_of_their_text(tmp_path, sent, m
     assert one["held_out_loss"] != two["held_out_loss"]
     assert max(one["held_out_loss"], two["held_out_loss"]) < one["initial_held_out_loss"]
     if mode == "collective":
-        assert one["samples_trained"] == STEPS * 4
+        # Whichever member is slower may skip steps. The second has no data for a full batch.
+        assert one["samples_trained"] == 4 * [batch.samples for batch in batches].count(4) > 0
         assert 0 < two["samples_trained"] * 32 <= 2 * files[1].stat().st_size
-        assert sorted(credited.values()) == [2 * each["samples_trained"] for each in (two, one)]
+        assert sorted(credited.values()) == sorted(
+            2 * each["samples_trained"] for each in (one, two)
+        )
         models = (load_file(tmp_path / f"model{index}") for index in (0, 1))
         torch.testing.assert_close(*models, rtol=0, atol=0)
 
@@ -232,3 +244,21 @@ def test_a_personal_model_is_better_on_own_data_and_leaves_the_shared_one(tmp_pa
     file.unlink()
     assert export(tmp_path, "--personal") == 1
     assert "no text was found" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("steps", "submitted", "samples"),
+    [([0, 1, 2], 3, 5), ([0, 1, 2], 2, 3), ([2], 3, 5), ([], 3, 4), ([0], 0, 0)],
+)
+def test_a_straggler_reports_the_samples_that_it_trained(monkeypatch, steps, submitted, samples):
+    def set_up(workload, *_):
+        workload.core = Mock(state=Mock(step=4, fragments=[Mock(submitted=submitted)]))
+
+    monkeypatch.setattr(FixedWorkload, "__init__", set_up)
+    monkeypatch.setattr(FixedWorkload, "train", lambda *_: Mock(finite=True, cancelled=False))
+    quota = Quota(Mock(steps=4, batch=4), sequences=6, passes_max=1)  # 2, 1, 2 and 1 samples
+    workload = QuotaWorkload(quota, None, None, None, None)
+    for step in steps:
+        workload.train(TrainStep(step))
+    described = workload.described(BeginRound(0, 4, b"", 1, alone=False))
+    assert report_of(described.note).samples == samples

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import functools
 import time
+from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
+from typing import Final
 
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective import claims
@@ -22,6 +24,8 @@ from murmura.swarm.collective.replica.rounds import Mean
 from murmura.swarm.collective.workloads.base import Workload
 from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.mode import RunContext
+
+_STEPS_REMEMBERED: Final = 4096
 
 
 class FixedWorkload(Workload):
@@ -66,11 +70,27 @@ class QuotaWorkload(FixedWorkload):
     ) -> None:
         super().__init__(context, replica, averager, options)
         self._quota = quota
+        self._steps: deque[int] = deque(maxlen=_STEPS_REMEMBERED)
+        """Those trained last. A straggler skips some, and their batches differ in size."""
+
+    def train(self, wanted: TrainStep) -> TrainedBatch:
+        trained = super().train(wanted)
+        if trained.finite and not trained.cancelled:
+            self._steps.append(wanted.step)
+        return trained
 
     def described(self, wanted: BeginRound) -> BeginRound:
         steps = self.core.state.fragments[wanted.fragment].submitted
-        report = Report(samples=len(self._quota.positions(self.core.state.step - steps, steps)))
+        report = Report(samples=self._samples_in_last(steps))
         return replace(wanted, weight=wanted.weight * self._quota.weight, note=to_bytes(report))
+
+    def _samples_in_last(self, count: int) -> int:
+        """Steps from before a restart are assumed to have been consecutive."""
+        known = list(self._steps)[max(0, len(self._steps) - count) :]
+        first = known[0] if known else self.core.state.step
+        earlier = count - len(known)
+        samples = sum(len(self._quota.positions(step)) for step in known)
+        return samples + len(self._quota.positions(first - earlier, earlier))
 
     def claim_bound(self, wanted: BeginRound) -> Callable[[Member], claims.Claim]:
         return functools.partial(claims.by_quota, self._steps_in(wanted), self._run.training.batch)
