@@ -8,11 +8,12 @@ Rules:
   - A machine is busy once other programs have used more cores than allowed for a minute, and free after
     two minutes below that, so a burst neither starts nor ends a pause.
   - Hours are in local time and may span midnight. If any are set, the node trains only during them.
+  - The owner may waive the hours until they next begin. A manual pause or new hours end the waiver.
 
 Invariant: the node may train only while no reason to pause applies. `observe` derives its answer
 from all reasons each time, and stores no paused flag that the end of one reason could clear. A
 pause restarts the process, so each reason must survive that, or the node would resume at once. The
-request and the busy state are stored (`Kept`), the first reading of the battery or of a rival
+request, the waiver and the busy state are stored (`Kept`), the first reading of the battery or of a rival
 counts without delay, and the hours and the allowance are inputs.
 """
 
@@ -70,6 +71,8 @@ class Kept:
     """When the owner's pause ends; None lasts until the owner resumes."""
     busy: bool = False
     """Other programs kept the machine busy."""
+    waived_until_unix_s: Annotated[float, Range(0.0)] | None = None
+    """Until then, the hours do not apply."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,6 +115,7 @@ class Pausing:
         self._idle_load = idle_load
         self._asked = kept.asked
         self._until_unix_s = kept.until_unix_s
+        self._waived_until_unix_s = kept.waived_until_unix_s
         self._busy = kept.busy and idle_load is not None
         self._battery = battery
         self._unplugged_since_s: float | None = -math.inf
@@ -126,12 +130,34 @@ class Pausing:
     @property
     def kept(self) -> Kept:
         """The state to persist before a pause takes effect."""
-        return Kept(asked=self._asked, until_unix_s=self._until_unix_s, busy=self._busy)
+        return Kept(
+            asked=self._asked,
+            until_unix_s=self._until_unix_s,
+            busy=self._busy,
+            waived_until_unix_s=self._waived_until_unix_s,
+        )
+
+    def configure(self, hours: Sequence[Hours], idle_load: float | None, *, battery: bool) -> None:
+        """Replace the schedule."""
+        if tuple(hours) != self._hours:
+            self._waived_until_unix_s = None
+        self._hours = tuple(hours)
+        self._idle_load = idle_load
+        self._busy = self._busy and idle_load is not None
+        self._battery = battery
+
+    def redefine_rivals(self) -> None:
+        """Let the next reading count immediately."""
+        self._rival_changed_s = -math.inf
+
+    def waive_hours(self, until_unix_s: float) -> None:
+        self._waived_until_unix_s = until_unix_s
 
     def ask(self, until_unix_s: float | None) -> None:
         """Start a manual pause."""
         self._asked = True
         self._until_unix_s = until_unix_s
+        self._waived_until_unix_s = None
 
     def take_back(self) -> None:
         """End a manual pause."""
@@ -151,11 +177,13 @@ class Pausing:
             left_s = self._until_unix_s - facts.now_unix_s
             if left_s <= 0:
                 self.take_back()
+        if facts.now_unix_s >= (self._waived_until_unix_s or 0.0):
+            self._waived_until_unix_s = None
         if self._asked:
             return "asked by `murmura pause`"
         if facts.is_allowance_used:
             return "this month's traffic allowance is used up (traffic_gb_month)"
-        if self._hours and not any(hours.contains(facts.minute) for hours in self._hours):
+        if self._waived_until_unix_s is None and self.minutes_until_allowed(facts.minute):
             return "outside of schedule_hours"
         if self._is_unplugged(facts):
             return "the machine is on battery power (schedule_on_battery)"

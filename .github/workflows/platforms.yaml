@@ -22,11 +22,12 @@ jobs:
           - {runner: macos-15, python: "3.11"}
           - {runner: ubuntu-24.04-arm, python: "3.11"}
           - {runner: ubuntu-24.04, python: "3.13"}
+          - {runner: ubuntu-24.04, python: "3.14"}
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
       - name: Install as in the README
@@ -43,7 +44,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - name: Create a cluster with the image
         run: |
           kind create cluster --wait 5m

@@ -197,7 +197,7 @@ def _status_seconds(state_dir: str) -> float:
 def _page_bytes(port: int) -> int:
     """Return the size of all that the page loads, the first answers of the node included."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=ANSWER_S)
-    paths = ("/", "/page.css", "/page.js", "/api/status", "/api/history")
+    paths = ("/", "/page.css", "/page.js", "/controls.js", "/api/status", "/api/history")
     return sum(len(get(connection, path)) for path in paths)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass
 from importlib import resources
 from typing import Any, Final
@@ -14,7 +14,9 @@ from quart_trio import QuartTrio
 from werkzeug.exceptions import HTTPException
 
 from murmura.node.http.access import Access, Asked
+from murmura.node.http.actions import add_actions
 from murmura.node.http.metrics import Metrics
+from murmura.node.machine.control.server import Handler
 from murmura.node.stored.status_view.view import view_of
 
 log = logging.getLogger(__name__)
@@ -23,7 +25,12 @@ Problem = Callable[[], str]
 """Returns why a probe fails, or an empty string."""
 Source = Callable[[], dict[str, Any]]
 
-_PAGE: Final = {"/": "page.html", "/page.css": "page.css", "/page.js": "page.js"}
+_PAGE: Final = {
+    "/": "page.html",
+    "/page.css": "page.css",
+    "/page.js": "page.js",
+    "/controls.js": "controls.js",
+}
 _TYPES: Final = {
     "html": "text/html; charset=utf-8",
     "css": "text/css; charset=utf-8",
@@ -64,12 +71,15 @@ def build_app(shown: Shown, access: Access, *, cookie: str) -> QuartTrio:
     return app
 
 
-def build_control_app(*, status: Source, history: Source, secret: str) -> QuartTrio:
+def build_control_app(
+    *, status: Source, history: Source, commands: Mapping[str, Handler], secret: str
+) -> QuartTrio:
     """Return the control page. All but its static files need the secret as a Bearer token."""
     hint = "open the link that `murmura status --page` prints"
     app = _guarded_app(Access(token=secret, public=frozenset(_PAGE), token_hint=hint), cookie="")
     _page_files(app, cookie="")
-    _page_data(app, status, history)
+    _page_data(app, lambda: status() | {"has_controls": True}, history)
+    add_actions(app, commands)
     return app
 
 

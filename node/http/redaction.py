@@ -16,6 +16,7 @@ _PUBLIC_TEXT: Final = frozenset(
         "owner",
         "summary",
         "unit",
+        "hours",
         "time",
         "started",
         "since",

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from murmura.node.errors import NodeError
@@ -15,6 +17,7 @@ _USUAL: Final = 4001
 _SYMMETRIC: Final = range(70_000, 70_016)
 """Exposing one of these asks for any port that is the same inside and outside."""
 _WILDCARD: Final = "/ip4/0.0.0.0/tcp/"
+_FIRST_PROCESS = Path("/proc/1/environ")
 
 
 def with_mapped_port(
@@ -23,16 +26,28 @@ def with_mapped_port(
     check_free: Callable[[str], None] = check_can_listen,
 ) -> tuple[list[str], list[str]]:
     """Return the addresses to listen on, and the public one that leads there, if any."""
+    variables = _provider_variables(environ)
     for asked in listen:
         if not asked.startswith(_WILDCARD):
             continue
-        for inner, outer in _mappings(asked.removeprefix(_WILDCARD), environ):
+        for inner, outer in _mappings(asked.removeprefix(_WILDCARD), variables):
             try:
                 check_free(inner)
             except NodeError:
                 continue
             return [inner if address == asked else address for address in listen], [outer]
     return list(listen), []
+
+
+def _provider_variables(environ: Mapping[str, str]) -> dict[str, str]:
+    """An SSH shell does not inherit the container's variables, but its first process has them."""
+    found = dict(environ)
+    if "SSH_CONNECTION" in environ:
+        with suppress(OSError):
+            entries = _FIRST_PROCESS.read_text("ascii", "replace").split("\0")
+            found = dict(entry.partition("=")[::2] for entry in entries) | found
+    names = (*_PROVIDERS, *_PROVIDERS.values())
+    return {name: value for name, value in found.items() if name.startswith(names)}
 
 
 def _mappings(port: str, environ: Mapping[str, str]) -> Iterator[tuple[str, str]]:

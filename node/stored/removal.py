@@ -14,6 +14,7 @@ from murmura.node.errors import BusyError, NodeError
 from murmura.node.machine.control.client import running_status
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.catalogue import Entry, catalogue, generated_files
+from murmura.node.stored.lifetime import remember_work
 from murmura.node.stored.run import model_store
 from murmura.node.stored.run.disk import checkpoint_bytes
 from murmura.node.stored.run.in_use import reserving
@@ -71,6 +72,7 @@ def remove(paths: Paths, entry: Entry) -> None:
         file.unlink()
     Teams(paths).forget(entry.run_id)
     forget_run(paths, entry.run_id)
+    remember_work(paths, entry)
     delete_path(entry.folder)
 
 

@@ -52,12 +52,7 @@ class Rates:
         """Args:
         upload_bytes_per_s: None is unlimited. Below 16 kB/s per busy stream, peers disconnect (MinimumRate).
         """
-        self._upload = TokenBucket(upload_bytes_per_s) if upload_bytes_per_s is not None else None
-        self._short = TokenBucket(upload_bytes_per_s) if upload_bytes_per_s is not None else None
-        self._download = (
-            TokenBucket(download_bytes_per_s) if download_bytes_per_s is not None else None
-        )
-        self.upload_bytes_per_s = upload_bytes_per_s
+        self.limit(upload_bytes_per_s, download_bytes_per_s)
         self.sent_bytes = 0
         self.received_bytes = 0
         self.hub_bytes = 0
@@ -70,6 +65,15 @@ class Rates:
         """The operator's allowance is used up, so the node must not serve files or relay."""
         self.heard_s = -math.inf
         """When data was last received from any peer."""
+
+    def limit(self, upload_bytes_per_s: float | None, download_bytes_per_s: float | None) -> None:
+        """Replace both limits, also for open streams."""
+        self._upload = TokenBucket(upload_bytes_per_s) if upload_bytes_per_s is not None else None
+        self._short = TokenBucket(upload_bytes_per_s) if upload_bytes_per_s is not None else None
+        self._download = (
+            TokenBucket(download_bytes_per_s) if download_bytes_per_s is not None else None
+        )
+        self.upload_bytes_per_s = upload_bytes_per_s
 
     @property
     def total_bytes(self) -> int:

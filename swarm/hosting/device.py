@@ -45,6 +45,8 @@ class Choice:
     """Why GPUs were passed over."""
     was_full: bool = False
     """One of them only lacked free memory."""
+    full: str | None = None
+    """The first of those."""
 
 
 choice = Choice()
@@ -131,7 +133,9 @@ def check_device(device: str) -> float:
             _backend().set_device(device)
         actual = _trial(torch.device(device))
     except RuntimeError as failure:
-        choice.was_full |= is_device_full(failure)
+        if is_device_full(failure):
+            choice.was_full = True
+            choice.full = choice.full or device
         raise _unusable(device, failure) from failure
     errors = [(a - e).norm() / e.norm() for a, e in zip(actual, expected, strict=True)]
     error = float(torch.stack(errors).max())
@@ -186,6 +190,14 @@ def describe_device(device: str) -> str:
         return f"{device} (Apple GPU, {_metal().recommended_max_memory() / 2**30:.0f} GB shared)"
     found = _backend().get_device_properties(device)
     return f"{device} ({found.name}, {found.total_memory / 2**30:.0f} GB)"
+
+
+def size_and_uuid(device: str) -> tuple[int, str]:
+    """Return a GPU's total memory, and its UUID if it has one. This takes none of its memory."""
+    if _is_metal(device):
+        return int(_metal().recommended_max_memory()), ""
+    found = _backend().get_device_properties(device)
+    return int(found.total_memory), str(getattr(found, "uuid", ""))
 
 
 def free_bytes(device: str | torch.device) -> int:

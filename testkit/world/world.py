@@ -129,6 +129,7 @@ def _enter(folder: Path) -> None:
     os.environ.update(
         HOME=str(folder),
         MURMURA_NOTICES="off",
+        MURMURA_KEEP_AWAKE="false",
         MURMURA_THREADS="1",
         MURMURA_DEVICE="cpu",
         MURMURA_SCHEDULE_ON_BATTERY="true",

@@ -161,3 +161,13 @@ def test_systemd_finds_the_program_of_a_generated_unit(tmp_path: Path) -> None:
     done = _analyze("--user", "verify", "--man=no", str(unit), folder=tmp_path)
     assert done.returncode == 0, done.stderr
     assert unit.name not in done.stderr
+
+
+def test_a_unit_with_a_gpu_creates_its_devices_and_sees_other_programs() -> None:
+    for text in (
+        SYSTEM.read_text() + GPU.read_text(),
+        USER.read_text(),
+        systemd_unit(["/a"], {}).decode(),
+    ):
+        assert "\nExecStartPre=-+/usr/bin/nvidia-modprobe -u" in text
+        assert re.findall(r"(?m)^ProtectProc=(.*)", text)[-1:] in ([], ["default"])

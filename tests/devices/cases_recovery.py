@@ -5,6 +5,10 @@ import torch
 import trio
 
 from murmura.node.daemon.training import gpu_watch
+from murmura.node.errors import ConfigError
+from murmura.node.machine.host import gpu_memory
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.stored.forecast import memory as forecast
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.hosting import memory
 from murmura.swarm.learner import microbatches
@@ -146,5 +150,52 @@ def test_the_status_names_an_unused_gpu_and_the_remedy(
 
     setattr(card, fault, 0)
     machine_with(tmp_path / "root", monkeypatch, "dev/dxg", listed=listed)
-    monkeypatch.setattr("murmura.node.machine.host.gpu_memory._free_bytes", lambda _: ())
+    monkeypatch.setattr("murmura.node.machine.host.gpu_memory._first_reading", lambda _: {})
     on_a_node(tmp_path, mode, script)
+
+
+def started_with(monkeypatch, free_bytes, total_bytes):
+    monkeypatch.setattr(forecast, "_SMALL_BYTES", 1 << 15)
+    reading = gpu_memory.Reading(free_bytes, total_bytes)
+    monkeypatch.setattr(gpu_memory, "_first_readings", {"auto": {"cuda:0": reading}})
+
+
+def test_a_run_is_refused_by_the_gpus_total_memory(tmp_path, monkeypatch):
+    run = read_run_file(write_run(tmp_path, "collective"))
+    started_with(monkeypatch, 1, 8 << 30)
+    assert "8.0 GB on the GPU" in forecast.check_fits(run, NodeConfig())
+    started_with(monkeypatch, 1, 2)
+    with pytest.raises(ConfigError, match="needs at least"):
+        forecast.check_fits(run, NodeConfig())
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("mode", TABLES)
+def test_a_node_waits_for_a_gpu_that_is_busy_at_startup(card, tmp_path, monkeypatch, mode):
+    answers = [(8 << 30,), (1,), ()]
+
+    async def script(service, lifecycle):
+        await lifecycle.drain_asked.wait()
+        assert "other programs leave less" in service.status()["problems"][0]
+        assert (lifecycle.starts_again, answers, card.products) == (True, [], 0)
+        await service.drain(1.0)
+
+    started_with(monkeypatch, 1, 8 << 30)
+    monkeypatch.setattr(gpu_watch, "measure_free_bytes", lambda _: answers.pop())
+    on_a_node(tmp_path, mode, script)
+
+
+@pytest.mark.slow
+def test_a_gpu_whose_driver_was_not_ready_is_tested_again(card, tmp_path, monkeypatch):
+    answers = [(8 << 30,), ()]
+
+    async def script(service, lifecycle):
+        await lifecycle.drain_asked.wait()
+        assert (lifecycle.starts_again, answers) == (True, [])
+
+    card.count = 0
+    machine_with(tmp_path / "root", monkeypatch, "dev/nvidiactl", listed="Tesla T4, 7.5, 580.1")
+    monkeypatch.setattr(gpu_memory, "_first_readings", {"auto": {}})
+    monkeypatch.setattr(gpu_watch, "torch_build", lambda: "cu130")
+    monkeypatch.setattr(gpu_watch, "measure_free_bytes", lambda _: answers.pop())
+    on_a_node(tmp_path, "collective", script)

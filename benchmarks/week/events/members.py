@@ -79,12 +79,19 @@ async def pause(scene: Scene) -> None:
 
 
 async def hours(scene: Scene) -> None:
-    """A member's hours end with this minute, and begin a minute later."""
+    """A member's hours end with this minute, and begin a minute later. It may not wait for that."""
     with scene.operating(scene.group.members) as node:
-        await scene.stop(node)
+        await scene.command(node, "config set upload_mbit_s 50")
+        if restarts := scene.group.rng.random() < 0.5:
+            await scene.stop(node)
         end, begin = (time.strftime("%H:%M", time.gmtime(unix_s() + s)) for s in (60, 120))
-        scene.group.bring_back(node, f"--schedule-hours {begin}-{end}")
+        if restarts:
+            scene.group.bring_back(node, f"--schedule-hours {begin}-{end}")
+        else:
+            await scene.command(node, f"config set schedule_hours {begin}-{end}")
     await scene.group.world.within(70.0, lambda: node.is_paused or not node.is_running)
+    if node.is_paused and not restarts:
+        await scene.command(node, "resume --now")
 
 
 async def allowance(scene: Scene) -> None:

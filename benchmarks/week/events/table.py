@@ -56,7 +56,7 @@ EVENTS: Final = {
         members.join_while_all_are_away, modes=("collective", "gossip")
     ),
     "pause": Event(members.pause, ("pause", "resume"), weight=2),
-    "hours": Event(members.hours),
+    "hours": Event(members.hours, ("config set", "resume --now")),
     "allowance": Event(members.allowance),
     "leave": Event(members.leave, ("leave",), weight=5),
     "prune": Event(members.prune, ("runs prune",)),

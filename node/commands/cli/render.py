@@ -80,6 +80,7 @@ def _swarm(view: StatusView) -> Iterator[Fact]:
     yield from view.findings
     yield Fact("accepted", view.accepted)
     yield from view.membership
+    yield from view.lending
     yield Fact("run", f"{view.run_name} {view.run_id} {view.mode}".rstrip())
     word = view.activity.word
     if sys.stdout.isatty():

@@ -188,6 +188,7 @@ def _facts(view: StatusView) -> Iterator[Text]:
         *view.findings,
         Fact("accepted", view.accepted),
         *view.membership,
+        *view.lending,
     )
     yield from map(Text, fact_lines(facts))
 

@@ -21,6 +21,9 @@ StartLimitBurst=10
 [Service]
 Type=notify
 NotifyAccess=main
+# After a boot, a setuid program creates NVIDIA's devices. `+` exempts it from NoNewPrivileges.
+ExecStartPre=-+/usr/bin/nvidia-smi -L
+ExecStartPre=-+/usr/bin/nvidia-modprobe -u -c 0
 # The colon turns off the expansion of variables.
 ExecStart=:{command}
 Environment={environment}

@@ -15,6 +15,8 @@ from typing import Any, Final
 from murmura.node.commands.user_service.definitions import MARK
 from murmura.node.commands.user_service.managers import Launchd, Systemd
 from murmura.node.errors import ConfigError
+from murmura.node.machine.host import changes
+from murmura.node.machine.host.changing import outranked_flags, store_changes
 from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.machine.host.files import exclusive, write_atomically
 from murmura.node.machine.host.paths import APPLICATION, config_home
@@ -46,6 +48,8 @@ def install(manager: Systemd | Launchd, effective: EffectiveSettings) -> None:
         for path, content in files.items():
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             write_atomically(path, content)
+        if flags := {flag.key: flag.value for flag in outranked_flags(effective)}:
+            store_changes(effective, flags)  # unlike a restart, this is a new decision
     manager.start()
 
 
@@ -74,7 +78,7 @@ def _settings_toml(effective: EffectiveSettings) -> bytes:
     values = {
         setting.key: _anchored(setting.key, setting.value)
         for setting in effective.settings
-        if setting.origin != "default"
+        if setting.origin not in ("default", changes.ORIGIN)
     }
     values["state_dir"] = str(effective.paths.state_dir)
     lines = (f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in values.items())

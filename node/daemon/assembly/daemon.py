@@ -13,7 +13,7 @@ import logging
 import os
 import random
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from typing import Any, Final, NoReturn, TypeAlias
@@ -28,6 +28,7 @@ from murmura.node.daemon.completion.job import Job
 from murmura.node.daemon.devices.process import Spawn, spawn_node
 from murmura.node.daemon.devices.service import Devices
 from murmura.node.daemon.handlers.commands import command_table
+from murmura.node.daemon.handlers.settings import LiveSettings
 from murmura.node.daemon.monitoring import terminal
 from murmura.node.daemon.monitoring.disclosure import disclose, stop_warning
 from murmura.node.daemon.monitoring.heartbeat import beat, watch_health
@@ -37,14 +38,16 @@ from murmura.node.daemon.training.building import build_services
 from murmura.node.daemon.training.restart import wait_until_stored
 from murmura.node.daemon.training.starter import BuildServices, TrainingStarter
 from murmura.node.errors import what_a_person_can_fix as what_a_person_can_fix
-from murmura.node.machine.control.server import ControlServer, listen
+from murmura.node.machine.control.server import ControlServer, Handler, listen
 from murmura.node.machine.host import logs
-from murmura.node.machine.host.config import EffectiveSettings, NodeConfig
+from murmura.node.machine.host.changing import outranked_flags, record_start
+from murmura.node.machine.host.config import EffectiveSettings, NodeConfig, flag_name
 from murmura.node.machine.host.hints import complete_hints
 from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.limits import cap_library_threads
 from murmura.node.machine.host.paths import Paths
 from murmura.node.machine.host.systemd import Supervisor
+from murmura.node.machine.lifecycle.awake import keep_awake
 from murmura.node.machine.lifecycle.overtime import Overtime
 from murmura.node.machine.lifecycle.signals import watch_signals
 from murmura.node.machine.lifecycle.state import NodeLifecycle
@@ -112,6 +115,7 @@ def run_once(
         _make_last_run(effective, startup.membership)
         if flags := restored_flags(effective):
             log.info("resuming with the flags of the last start: %s", flags, extra=logs.DISPLAY)
+        _note_changes(effective)
         try:
             starts_again = run_loop(partial(serve, startup, job=job))
         except BaseExceptionGroup as group:
@@ -122,6 +126,13 @@ def run_once(
     if job is not None:
         job.require_done()
     return None
+
+
+def _note_changes(effective: EffectiveSettings) -> None:
+    record_start(effective)
+    for flag in () if RESTARTED in os.environ else outranked_flags(effective):
+        hint = complete_hints(f"`murmura config set {flag.key} VALUE` changes it again")
+        log.warning("ignoring %s, which you have changed since; %s", flag_name(flag.key), hint)
 
 
 def _make_last_run(effective: EffectiveSettings, membership: Membership) -> None:
@@ -213,17 +224,20 @@ async def serve(
             punching = Punching(machine, participation.caller)
             await serve_public(participation, punching)
             await machine.relay.start()
-            control = ControlServer(command_table(participation))
+            settings = LiveSettings(participation, startup.effective, startup.division)
+            commands = command_table(participation) | settings.commands()
+            control = ControlServer(commands)
             infrastructure.start_soon(control.serve_at, paths.socket, listener)
             await infrastructure.start(participation.caller.run)
             infrastructure.start_soon(machine.lag.run)
             infrastructure.start_soon(beat, participation, supervisor)
             infrastructure.start_soon(watch_health, participation)
-            await _start_http(participation, infrastructure)
+            await _start_http(participation, commands, infrastructure)
             if opened is not None:
                 machine.pausing.embedded = True
                 opened(participation)
             else:
+                settings.catch_up()
                 infrastructure.start_soon(disclose, participation, startup.effective)
             _say_ready(participation, supervisor, aloud=opened is None)
             if opened is None and sys.stdout.isatty():
@@ -256,14 +270,16 @@ def _report_end(participation: Participation, *, aloud: bool) -> None:
         log.info("stopped: %s", line, extra=logs.DISPLAY)
 
 
-async def _start_http(participation: Participation, nursery: trio.Nursery) -> None:
+async def _start_http(
+    participation: Participation, commands: Mapping[str, Handler], nursery: trio.Nursery
+) -> None:
     config = participation.machine.config
     if config.http_listen:
         await nursery.start(_serve_http, participation)
     if config.page:
         from murmura.node.daemon.monitoring.control_page import serve_page
 
-        await nursery.start(serve_page, participation)
+        await nursery.start(serve_page, participation, commands)
 
 
 async def _serve_http(
@@ -320,6 +336,8 @@ async def _work(
             services.start_soon(machine.services.keep_running, service)
         services.start_soon(follow_amendments, participation)
         services.start_soon(_confirm_join_by_training, participation)
+        if not machine.pausing.embedded:
+            services.start_soon(keep_awake, participation.must_stay_awake)
         starter = TrainingStarter(participation, services, build)
         services.start_soon(machine.services.keep_running, starter)
         if job is not None:

@@ -58,8 +58,8 @@ def assemble(
     membership = startup.membership
     guard = Guard()
     rates = Rates(
-        upload_bytes_per_s=_bytes_per_s(config.upload_mbit_s),
-        download_bytes_per_s=_bytes_per_s(config.download_mbit_s),
+        upload_bytes_per_s=config.upload_bytes_per_s,
+        download_bytes_per_s=config.download_bytes_per_s,
     )
     room = Room(membership.folder, runs=membership.folder.parent)
     checkpoints = Checkpoints(config, membership.folder, membership.run_id, room)
@@ -71,10 +71,8 @@ def assemble(
     allowlist = Allowlist(membership, startup.identity, not_banned, guard, rates)
     allowlist.access = startup.access
     network = _without(network, lambda peer: banning.is_banned(peer) or allowlist.refuses(peer))
-    allowance = None
-    if config.traffic_gb_month is not None:
-        writer = partial(store, "this month's traffic")
-        allowance = Allowance(config.traffic_gb_month, paths.state_dir, rates, writer)
+    writer = partial(store, "this month's traffic")
+    allowance = Allowance(config.traffic_gb_month, paths.state_dir, rates, writer)
     machine = Machine(
         config=config,
         paths=paths,
@@ -174,7 +172,3 @@ def _without(network: Network, is_excluded: Callable[[PeerID], bool]) -> Network
         host=FilteredHost(network.host, is_excluded),
         directory=FilteredDirectory(network.directory, is_excluded),
     )
-
-
-def _bytes_per_s(mbit_s: float | None) -> float | None:
-    return None if mbit_s is None else mbit_s * 1e6 / 8

@@ -113,6 +113,7 @@ def _sibling_settings(config: NodeConfig, number: int, paths: Paths) -> dict[str
     suffix = f"-{number}"
     return {key: getattr(config, key) for key in _INHERITED} | {
         "train": False,
+        "keep_awake": False,
         "notices": "off",
         "name": config.name and config.name[: NAME_MAX - len(suffix)] + suffix,
         "listen": tuple(dict.fromkeys(_PORT.sub(r"/\1/0", each) for each in config.listen)),

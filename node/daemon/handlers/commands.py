@@ -58,6 +58,7 @@ def command_table(participation: Participation) -> dict[str, Handler]:
         "ended": commands.ended,
         "pause": commands.pause,
         "resume": commands.resume,
+        "train_now": commands.train_now,
         "export": commands.export,
         "publish": commands.publish,
         "bans": commands.bans,
@@ -183,6 +184,9 @@ class _Commands:
 
     async def resume(self, params: Params) -> dict[str, Any]:
         return {"schema_version": SCHEMA_VERSION, **self._machine.pausing.resume()}
+
+    async def train_now(self, params: Params) -> dict[str, Any]:
+        return {"schema_version": SCHEMA_VERSION, **self._machine.pausing.train_now()}
 
     async def export(self, params: Params) -> dict[str, Any]:
         path = Path(str(params.get("path", "")))

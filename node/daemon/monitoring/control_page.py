@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import secrets
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -17,6 +18,7 @@ from murmura.node.errors import NodeError
 from murmura.node.http.app import build_control_app
 from murmura.node.http.listener import BoundedListener
 from murmura.node.http.server import listen, serve_app
+from murmura.node.machine.control.server import Handler
 from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.files import write_atomically
 from murmura.node.machine.host.http_address import HttpAddress
@@ -26,7 +28,10 @@ log = logging.getLogger(__name__)
 
 
 async def serve_page(
-    participation: Participation, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    participation: Participation,
+    commands: Mapping[str, Handler],
+    *,
+    task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve until cancelled. A node that cannot open its page trains without it."""
     try:
@@ -39,6 +44,7 @@ async def serve_page(
         app = build_control_app(
             status=lambda: build_status(participation, now_unix_s=unix_s()),
             history=partial(history_of, participation),
+            commands=commands,
             secret=link.secret,
         )
         task_status.started()

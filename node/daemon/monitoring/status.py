@@ -24,6 +24,7 @@ from murmura.node.machine.machine import Machine
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.shown import counted
+from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.mode import Progress
 from murmura.swarm.system.readings import descriptors_open
 
@@ -180,6 +181,7 @@ def _computing(machine: Machine) -> dict[str, Any] | None:
 
 def _run(participation: Participation) -> dict[str, Any]:
     membership = participation.membership
+    unit = participation.contributions.unit
     return {
         "run_id": str(membership.run_id),
         "name": membership.spec.name if membership.spec else None,
@@ -188,7 +190,18 @@ def _run(participation: Participation) -> dict[str, Any]:
         "seconds_left": None
         if participation.curves.seconds_left is None
         else round(participation.curves.seconds_left),
+        "tokens_per_sample": unit.per_sample if unit.name == "tokens" else None,
+        "learning_rate": _learning_rate(participation),
     }
+
+
+def _learning_rate(participation: Participation) -> float | None:
+    """Return the schedule's rate, which a mode may scale. A script has its own schedule."""
+    run = participation.membership.spec
+    step = participation.progress().step
+    if run is None or run.data.is_scripted or step is None or step >= run.training.steps:
+        return None
+    return learning_rate(run.optimizer, step=step, steps=run.training.steps)
 
 
 def _resources(participation: Participation) -> dict[str, Any]:

@@ -19,6 +19,8 @@ from murmura.node.stored.history.contributions import (
     write_history,
     write_ledger,
 )
+from murmura.node.stored.lifetime import Work, totals, work_elsewhere, work_of
+from murmura.node.stored.run.siblings import read_siblings
 from murmura.protocols.contributions.ledger import LedgerState, Terms
 from murmura.protocols.contributions.report import REPORTED_MAX, Report, summarize
 from murmura.protocols.ids import PeerID
@@ -58,6 +60,8 @@ class Crediting:
         self._saved = LedgerState()
         self._problem: str | None = None
         self._switched = trio.Event()
+        self._own = {participation.peer_id, *read_siblings(participation.membership.folder)}
+        self._elsewhere: list[Work] = []
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         participation = self._participation
@@ -72,6 +76,7 @@ class Crediting:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_saving)
             nursery.start_soon(self._keep_asking)
+            nursery.start_soon(self._read_other_runs)
             while True:
                 self._publish()
                 await trio.sleep(_TICK_S)
@@ -81,7 +86,18 @@ class Crediting:
 
     def status(self) -> dict[str, Any]:
         report = self._participation.contributions
-        return summarize(report.entries, report.unit) | {"problem": self._problem}
+        lifetime = totals([*self._elsewhere, work_of(report.entries, report.unit, self._own)])
+        return summarize(report.entries, report.unit) | {
+            "lifetime": lifetime,
+            "problem": self._problem,
+        }
+
+    async def _read_other_runs(self) -> None:
+        machine = self._machine
+        run = self._participation.membership.run_id
+        self._elsewhere = await trio.to_thread.run_sync(
+            work_elsewhere, machine.paths, machine.peer_id, run
+        )
 
     def _note_switch(self) -> None:
         """Members must not get the old table from a node that is on their lineage."""

@@ -27,6 +27,7 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.calls import Caller
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.mode import Progress
+from murmura.swarm.system.readings import on_battery
 
 
 @dataclass(slots=True, kw_only=True)
@@ -81,6 +82,14 @@ class Participation:
     def progress(self) -> Progress:
         """The training progress; empty before training starts."""
         return training.progress() if (training := self.training) else Progress()
+
+    def must_stay_awake(self) -> bool:
+        """Also while it downloads or waits for members, but not on battery or if it cannot train."""
+        if not (self.machine.config.keep_awake and self.machine.pausing.training_begun):
+            return False
+        progress = self.progress()
+        is_stuck = progress.diverged or (progress.problems and not progress.in_run)
+        return not (progress.finished or is_stuck or on_battery())
 
     def local_run(self) -> RunSpec:
         """Return the run with its model's path on this machine."""

@@ -12,6 +12,7 @@ import trio
 
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.team.founding import announcement_of, complete_run
+from murmura.node.daemon.team.upcoming import UpcomingRuns
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.identity import verify_signature
 from murmura.node.machine.host.logs import DISPLAY
@@ -71,7 +72,7 @@ class TeamService:
             membership.run_id,
             self._team.newest if self._team else None,
             follows=self._follows,
-            owner=lambda: chain.owner if (chain := self._amendments()) else None,
+            owner=self._owner,
             refuses=participation.allowlist.refuses,
             verify=verify_signature,
         )
@@ -84,6 +85,7 @@ class TeamService:
             limits=_LIMITS,
         )
         self._queued: tuple[Queued, ...] = ()
+        self._upcoming = UpcomingRuns(participation, lambda: self._queued, self._owner)
         self._asking: set[PeerID] = set()
         self._skipped = (
             participation.skip_reason and f"skipping this run: {participation.skip_reason}"
@@ -104,6 +106,7 @@ class TeamService:
         async with trio.open_nursery() as self._nursery:
             await self._nursery.start(self._caller.run)
             self._nursery.start_soon(self._watch_queue)
+            self._nursery.start_soon(self._upcoming.run)
             for effect in self._core.start(trio.current_time()):
                 self._perform(effect)
             task_status.started()
@@ -120,6 +123,7 @@ class TeamService:
             "following": self._follows,
             "number": self._core.number,
             "queued": [entry.name for entry in self._queued],
+            "upcoming": list(self._upcoming.names),
             "warning": self._warning or None,
         }
 
@@ -281,6 +285,9 @@ class TeamService:
         chain = self._amendments()
         if chain is None or not chain.entries:
             self._participation.allowlist.access = announcement.access
+
+    def _owner(self) -> PeerID | None:
+        return chain.owner if (chain := self._amendments()) else None
 
     def _amendments(self) -> Chain | None:
         run = self._membership.original

@@ -6,6 +6,7 @@ import dataclasses
 import logging
 from collections.abc import Iterable
 
+from murmura.node.daemon.files.duties import Duties
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.security.evidence import EvidenceService
 from murmura.node.daemon.training.context import context_of
@@ -52,10 +53,12 @@ def build_services(participation: Participation) -> Iterable[Service]:
     )
     from murmura.node.daemon.training.gpu_watch import open_watch  # loads torch
 
-    watches = []
+    watches: list[Service] = []
     if gpu := open_watch(machine, run):
         context = dataclasses.replace(context, gpu_full=gpu.ran_out_of_memory)
         watches.append(gpu)
+        if gpu.is_taken:
+            watches.append(Duties(participation.transfers))
     if not run.security.verify:
         return (TrainingService(participation, build_mode(context), files, gpu), *watches)
     evidence = participation.evidence or evidence_of(participation)

@@ -16,7 +16,7 @@ import trio
 from murmura.node.machine.host.gpu_memory import measure_free_bytes
 from murmura.node.machine.host.gpus import Gpu, installed_gpus, remedy, torch_build
 from murmura.node.machine.machine import Machine
-from murmura.node.stored.forecast.memory import fits_gpu
+from murmura.node.stored.forecast.memory import fits_gpu, gpu_shortage
 from murmura.protocols.gpu_recovery import has_memory_returned, restart_wait_s, restarts_in_a_row
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import duration
@@ -31,6 +31,8 @@ RESTARTS: Final = "_MURMURA_GPU_RESTARTS"
 _LOOK_S: Final = 1.0
 _RETEST_S = 300.0
 """Between tests of an unused GPU, each of which loads torch in a child process."""
+_FIRST_RETEST_S: Final = 5.0
+_MISSING_RETEST_MAX_S: Final = 3600.0
 
 
 def open_watch(machine: Machine, run: RunSpec) -> GpuWatch | None:
@@ -59,15 +61,16 @@ class GpuWatch:
         self._is_full = False
         self.failed = trio.Event()
         """Set when the device has failed for good. The model on it is lost."""
-        self.problem = ""
+        shortage = gpu_shortage(run, machine.config)
+        self.is_taken = bool(shortage)
+        """The mode must not start. Its plans assume the memory at startup, so the node restarts."""
+        self.problem = shortage and f"{shortage}; training starts when they have freed it"
+        self._may_appear = torch_build() != "cpu" and not device.gpus()
+        """The driver may not have been ready, as just after a boot."""
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
-        while not (device.choice.gpu or device.choice.failures):  # noqa: ASYNC110 - set by a thread
-            await trio.sleep(_LOOK_S)
-        if device.choice.gpu is None:
-            log.warning("%s", self.warning)
-        reason = await self._until_usable() or await self._watch()
+        reason = await (self._until_free() if self.is_taken else self._follow_choice())
         if wait_s := self._wait_s:
             self.problem = f"{reason}; the node restarts after a wait of {duration(wait_s)}"
             await trio.sleep(wait_s)
@@ -107,23 +110,48 @@ class GpuWatch:
             except DeviceError as error:
                 self.problem = self.problem or str(error)
                 self.failed.set()
-        return not self.failed.is_set()
+        return not (self.is_taken or self.failed.is_set())
+
+    async def _until_free(self) -> str:
+        """Return a reason to restart."""
+        self._machine.lifecycle.needs_state(self._run.mode, "waiting for free GPU memory")
+        pause_s = _FIRST_RETEST_S
+        while True:
+            await trio.sleep(pause_s)
+            if await self._would_train():
+                return "the GPU has enough free memory now"
+            pause_s = min(2 * pause_s, _RETEST_S)
+
+    async def _follow_choice(self) -> str:
+        """Return a reason to restart."""
+        while not (device.choice.gpu or device.choice.failures):  # noqa: ASYNC110 - set by a thread
+            await trio.sleep(_LOOK_S)
+        if device.choice.gpu is None:
+            log.warning("%s", self.warning)
+        return await self._until_usable() or await self._watch()
 
     async def _until_usable(self) -> str:
         """Return a reason to restart once a rejected GPU works, or nothing once one is in use."""
-        config = self._machine.config
+        pause_s = _RETEST_S
         tested_s = trio.current_time()
         while device.choice.gpu is None:
             await trio.sleep(_LOOK_S)
-            may_pass = self._restarts or device.choice.was_full
-            if may_pass and not self._wait_s and trio.current_time() > tested_s + _RETEST_S:
-                sizes = await trio.to_thread.run_sync(
-                    measure_free_bytes, config.device, abandon_on_cancel=True
-                )
-                if sizes and fits_gpu(self._run, config, min(sizes)):
+            is_expected = self._restarts or device.choice.was_full
+            is_due = not self._wait_s and trio.current_time() > tested_s + pause_s
+            if is_due and (is_expected or self._may_appear):
+                if await self._would_train():
                     return "the GPU works again"
                 tested_s = trio.current_time()
+                pause_s = _RETEST_S if is_expected else min(2 * pause_s, _MISSING_RETEST_MAX_S)
         return ""
+
+    async def _would_train(self) -> bool:
+        """Test in a child process, which holds no GPU memory afterwards."""
+        config = self._machine.config
+        sizes = await trio.to_thread.run_sync(
+            measure_free_bytes, config.device, abandon_on_cancel=True
+        )
+        return bool(sizes) and fits_gpu(self._run, config, min(sizes))
 
     async def _watch(self) -> str:
         """Return a reason to restart."""

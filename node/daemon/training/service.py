@@ -270,8 +270,8 @@ class TrainingService:
 
     async def drain(self, deadline_s: float) -> None:
         """Let the mode hand over, then checkpoint what remains; replicated state matters less."""
-        if self._gpu is not None and self._gpu.failed.is_set():
-            return  # the state is unreadable, or in the middle of a step
+        if self._gpu is not None and (self._gpu.is_taken or self._gpu.failed.is_set()):
+            return  # the state is not loaded, unreadable, or in the middle of a step
         self._participation.checkpoints.leave_with(self._mode.parts())
         if self._resources is not None:
             self._resources.interrupt(_STEP_SHARE * deadline_s)

@@ -6,6 +6,7 @@
 const STATUS_MS = 2000;
 const CURVES_EVERY = 5; // statuses
 const SLOW_MS = 15000; // while the node does not answer
+const PATIENCE_MS = 30000; // a pause or an amendment restarts the node
 const OPEN_ENDED = 1e9; // steps; a script's run may have no real end
 const MARKS_LISTED = 12;
 const SYMBOLS = { join: "▼", amendment: "◆", best: "★" };
@@ -112,16 +113,17 @@ function chart(box, series, { label, steps, marks = [], logarithmic = false }) {
 
 const markText = (mark) => `step ${figure(mark.step)}: ${mark.text}`;
 
-function showCurves(curves, steps, mode) {
+function showCurves(curves, steps, { mode, tokens_per_sample: tokens }) {
   const column = (key) => curves.step.map((step, index) => [step, curves[key][index]]).filter((point) => !point.includes(null));
   const { marks = [], validation = column("held_out_loss") } = curves;
   const losses = [{ points: column("loss"), name: "first" }, { points: validation, name: "second" }];
   chart(byId("loss"), losses, { label: "Training and validation loss by step", steps, marks, logarithmic: true });
-  const own = column("samples_per_second"), all = curves.run_samples_per_second ? column("run_samples_per_second") : [];
+  const rate = (key) => (curves[key] ? column(key).map(([step, value]) => [step, value * (tokens || 1)]) : []);
+  const own = rate("samples_per_second"), all = rate("run_samples_per_second"), title = `${tokens ? "Tokens" : "Samples"} per second`;
   const rates = all.length ? [{ points: own, name: "second" }, { points: all, name: "first" }] : [{ points: own, name: "first" }];
   byId("rate-legend").hidden = !all.length;
-  byId("rate-title").textContent = all.length || mode === "pipeline" ? "Samples per second" : "Samples per second on this node";
-  chart(byId("rate"), rates, { label: "Samples per second by step", steps });
+  byId("rate-title").textContent = all.length || mode === "pipeline" ? title : `${title} on this node`;
+  chart(byId("rate"), rates, { label: `${title} by step`, steps });
   const listed = marks.filter((mark, index) => mark.kind === "best" || index >= marks.length - MARKS_LISTED);
   byId("marks").replaceChildren(
     ...listed.map((mark) => make("li", {}, make("span", { class: `mark ${mark.kind}` }, SYMBOLS[mark.kind]), ` ${markText(mark)}`)),
@@ -272,7 +274,9 @@ function showStatus(status) {
   showActivity(view);
   showMessages("problems", view.notices.filter(({ kind }) => kind === "problem").map(({ text }) => text));
   showMessages("warnings", view.notices.filter(({ kind }) => kind !== "problem").map(({ text }) => text));
-  const tiles = view.tiles.filter(({ text }) => text !== null);
+  showControls(status);
+  list(byId("lent"), [["contributed", view.lifetime || "nothing yet"], ...pairs(view.lending)]);
+  const tiles = view.tiles.filter((tile) => tile.text !== null && !tile.is_detail);
   byId("figures").replaceChildren(...tiles.map(({ label, text }) => make("div", { class: "figure" }, make("b", {}, text), make("span", {}, label))));
   byId("answers").hidden = !view.scores.length;
   list(byId("scores"), pairs(view.scores));
@@ -282,6 +286,7 @@ function showStatus(status) {
   list(byId("part"), [
     ["state", view.activity.word + view.activity.detail], ["waiting for", view.activity.waiting_for], ["computing", view.computing],
     ...PARTS.map(([key, name, unit]) => [name, section[key], unit]), ...pairs(view.work), ...pairs(view.membership),
+    ...pairs(view.tiles.filter((tile) => tile.is_detail)),
   ]);
   list(byId("machine"), [
     ["memory", resources.memory_bytes && `${Math.round(resources.memory_bytes / 2 ** 20)} MB`],
@@ -298,34 +303,73 @@ function showMessages(id, messages) {
   box.replaceChildren(...messages.map((message) => make("li", {}, message)));
 }
 
-async function ask(path) {
-  const answer = await fetch(path, { headers: location.hash ? { Authorization: `Bearer ${location.hash.slice(1)}` } : {}, signal: AbortSignal.timeout(10000) });
-  if (!answer.ok) throw new Error(`the node returned HTTP ${answer.status}: ${(await answer.text()).trim()}`);
-  return answer.json();
+// --- asking the node ---
+
+let timer, answeredMs = -Infinity;
+
+// The control page's link ends in a secret.
+function readSecret() {
+  try {
+    return location.hash.slice(1) || localStorage.getItem("secret");
+  } catch {
+    return null;
+  }
+}
+
+// Once the node has accepted it, it leaves the address bar for storage that only this port can read.
+function keepSecret(secret) {
+  try {
+    localStorage.setItem("secret", secret);
+    history.replaceState(null, "", location.pathname);
+  } catch {
+    // Without storage, it stays in the address.
+  }
+}
+
+async function ask(path, options = {}) {
+  const secret = readSecret();
+  const headers = secret ? { Authorization: `Bearer ${secret}` } : {};
+  const answer = await fetch(path, { ...options, headers, signal: AbortSignal.timeout(20000) });
+  if (answer.ok) return answer.json();
+  if (answer.status !== 422) throw new Error(`the node returned HTTP ${answer.status}: ${(await answer.text()).trim()}`);
+  const { reason, hint } = await answer.json();
+  throw new Error(hint ? `${reason}; ${hint}` : reason);
+}
+
+const isUnreachable = (error) => ["TypeError", "TimeoutError"].includes(error.name);
+
+// Returns the time until the next attempt.
+function showFailure(error) {
+  const mayReturn = isUnreachable(error) && performance.now() - answeredMs < PATIENCE_MS;
+  byId("state").textContent = mayReturn ? "reconnecting" : isUnreachable(error) ? "not responding" : "refused";
+  byId("state").className = mayReturn ? "badge idle" : "badge bad";
+  byId("reason").replaceChildren();
+  if (!mayReturn) showMessages("problems", [isUnreachable(error) ? "the node is not responding; this data is out of date" : error.message]);
+  return mayReturn ? STATUS_MS / 2 : SLOW_MS;
 }
 
 async function turn(count) {
   let wait = STATUS_MS;
   if (!document.hidden) {
     try {
-      const status = await ask("/api/status");
+      const offered = location.hash.slice(1), status = await ask("/api/status");
+      if (offered && status.has_controls) keepSecret(offered);
       showStatus(status);
+      answeredMs = performance.now();
       if (count % CURVES_EVERY === 0) {
         const curves = await ask("/api/history");
-        window.onresize = () => showCurves(curves, status.services[status.run.mode]?.steps, status.run.mode);
+        window.onresize = () => showCurves(curves, status.services[status.run.mode]?.steps, status.run);
         window.onresize();
       }
     } catch (error) {
-      const badge = byId("state");
-      badge.textContent = "not responding";
-      badge.className = "badge bad";
-      byId("reason").replaceChildren();
-      showMessages("problems", [error.name === "TypeError" ? "the node is not responding; this data is out of date" : error.message]);
-      wait = SLOW_MS;
+      wait = showFailure(error);
       count = -1; // the curves first, once it is back
     }
   }
-  setTimeout(turn, wait, count + 1);
+  clearTimeout(timer);
+  timer = setTimeout(turn, wait, count + 1);
 }
 
-turn(0);
+const refresh = () => void turn(0);
+
+for (const event of ["DOMContentLoaded", "hashchange"]) window.addEventListener(event, refresh);

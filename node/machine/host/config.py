@@ -2,7 +2,8 @@
 
 Keys are flat: `upload_mbit_s` is the flag `--upload-mbit-s`, the variable `MURMURA_UPLOAD_MBIT_S`
 and the line `upload_mbit_s = 5.0` in the file. Whatever all peers must agree on belongs in the run
-file. Only this module reads the environment and the settings file.
+file. Only this module reads the environment and the settings file. `node.machine.host.changes`
+describes how later changes rank.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from pathlib import Path
 from typing import Annotated, Any, Final, Literal
 
 from murmura.node.errors import ConfigError
+from murmura.node.machine.host import changes
 from murmura.node.machine.host.coercion import coerced, corrected
 from murmura.node.machine.host.container import cores_available
 from murmura.node.machine.host.http_address import parse_address
@@ -239,6 +241,14 @@ class NodeConfig:
         return self.schedule_gpu_mb is not None or bool(self.schedule_programs)
 
     @property
+    def upload_bytes_per_s(self) -> float | None:
+        return self.upload_mbit_s and self.upload_mbit_s * 1e6 / 8
+
+    @property
+    def download_bytes_per_s(self) -> float | None:
+        return self.download_mbit_s and self.download_mbit_s * 1e6 / 8
+
+    @property
     def compute_threads(self) -> int:
         """`threads`, or all cores that this machine or container gives us but one."""
         return self.threads or max(1, cores_available() - 1)
@@ -292,7 +302,7 @@ class Setting:
     key: str
     value: Any
     origin: str
-    """`default`, `file PATH`, `env NAME`, `flag --name`, `last start`, `last run` or `named run`."""
+    """`default`, `file PATH`, `env NAME`, `flag --name`, `last change`, `last start`, `last run` or `named run`."""
     secret: bool
 
     @property
@@ -326,6 +336,8 @@ class EffectiveSettings:
     config: NodeConfig
     paths: Paths
     settings: tuple[Setting, ...]
+    given: tuple[Setting, ...] = ()
+    """Each changeable setting in the file, the environment and the flags, even if it is outranked."""
 
     def setting(self, key: str) -> Setting:
         return next(item for item in self.settings if item.key == key)
@@ -334,7 +346,7 @@ class EffectiveSettings:
         """Return a copy in which these settings come from `origin`."""
         config = dataclasses.replace(self.config, **values)
         origins = {item.key: item.origin for item in self.settings} | dict.fromkeys(values, origin)
-        return EffectiveSettings(config, self.paths, _settings(config, origins))
+        return dataclasses.replace(self, config=config, settings=_settings(config, origins))
 
 
 def flag_name(key: str) -> str:
@@ -364,6 +376,7 @@ def load(
     environ = os.environ if environ is None else environ
     values: dict[str, Any] = {}
     origins: dict[str, str] = {}
+    given: list[Setting] = []
     file = _settings_file(environ, config_file)
     for origin, layer in (
         *_file_layer(file),
@@ -372,6 +385,9 @@ def load(
     ):
         values |= layer
         origins |= dict.fromkeys(layer, origin)
+        given += (
+            Setting(k, layer[k], origin, secret=False) for k in changes.CHANGEABLE if k in layer
+        )
     try:
         config = coerced(values, partial(decode, NodeConfig))
     except SchemaError as error:
@@ -384,7 +400,28 @@ def load(
             f"{origin}: {error}",
             f"write {line}" if line else "`murmura run --help` describes every setting",
         ) from error
-    return EffectiveSettings(config, _paths(config, environ), _settings(config, origins))
+    paths = _paths(config, environ)
+    return with_changes(EffectiveSettings(config, paths, _settings(config, origins), tuple(given)))
+
+
+def with_changes(effective: EffectiveSettings) -> EffectiveSettings:
+    """Apply the changes that are stored in the state directory. Raises ConfigError."""
+    stored = changes.read_changes(effective.paths.state_dir)
+    plain = {
+        item.key: stored.values[item.key]
+        for item in map(effective.setting, stored.values)
+        if not (item.is_typed or item.is_configured) or stored.outranks(item.key, item.value)
+    }
+    try:
+        return effective.with_values(changes.ORIGIN, **checked_values(plain))
+    except SchemaError as error:
+        raise changes.damaged(effective.paths.state_dir) from error
+
+
+def checked_values(plain: dict[str, Any]) -> dict[str, Any]:
+    """Return some settings as `NodeConfig` holds them. Raises SchemaError."""
+    config = decode(NodeConfig, plain)
+    return {key: getattr(config, key) for key in plain}
 
 
 _pinned: Final[list[TomlFile | None]] = []

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import json
 import subprocess
 import sys
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
 from murmura.node.machine.host.gpus import has_driver
@@ -13,8 +13,17 @@ from murmura.swarm.hosting.device_names import ALL, device_names
 
 _QUERY: Final = (sys.executable, "-P", "-m", "murmura.node.machine.host.gpu_memory")
 _TIMEOUT_S: Final = 120.0
-_first_readings: Final[dict[str, dict[str, int]]] = {}
-"""For each `device` setting, the free bytes of its GPUs by name."""
+_first_readings: Final[dict[str, dict[str, Reading]]] = {}
+"""For each `device` setting, its GPUs by name."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    free_bytes: int
+    """0 if other programs leave too little even to test the GPU."""
+    total_bytes: int = sys.maxsize
+    """No run is refused for an unknown size."""
+    uuid: str = ""
 
 
 def gpu_memory_bytes(wanted: str) -> int:
@@ -23,6 +32,16 @@ def gpu_memory_bytes(wanted: str) -> int:
     On a machine with a GPU the first call takes seconds, so make it before the event loop starts.
     """
     return min(_free_bytes(wanted), default=0)
+
+
+def gpu_total_bytes(wanted: str) -> int:
+    """Like `gpu_memory_bytes`, if no other program were running."""
+    return min((gpu.total_bytes for gpu in _first_reading(wanted).values()), default=0)
+
+
+def known_uuids(wanted: str) -> list[str]:
+    """Return the UUIDs of a setting's GPUs, as far as an earlier call has found them."""
+    return [gpu.uuid for gpu in _first_readings.get(wanted, {}).values() if gpu.uuid]
 
 
 def device_count(wanted: str) -> int:
@@ -34,49 +53,66 @@ def selected_devices(wanted: str) -> list[str]:
     """Return a setting for each device of a `device` setting."""
     if wanted != ALL:
         return device_names(wanted)
-    return list(_first_reading(wanted)) or [ALL]
+    return list(_usable(_first_reading(wanted))) or [ALL]
 
 
 def measure_free_bytes(wanted: str) -> tuple[int, ...]:
     """Return the free memory of each working GPU of a `device` setting. Takes seconds."""
-    return tuple(_query(wanted).values())
+    return tuple(_usable(_query(wanted)).values())
 
 
 def _free_bytes(wanted: str) -> tuple[int, ...]:
-    return tuple(_first_reading(wanted).values())
+    return tuple(_usable(_first_reading(wanted)).values())
 
 
-def _first_reading(wanted: str) -> dict[str, int]:
+def _usable(readings: dict[str, Reading]) -> dict[str, int]:
+    return {name: gpu.free_bytes for name, gpu in readings.items() if gpu.free_bytes}
+
+
+def _first_reading(wanted: str) -> dict[str, Reading]:
     """One query also answers for each of its GPUs."""
     if wanted not in _first_readings:
         _first_readings[wanted] = _query(wanted)
-        for device, size in _first_readings[wanted].items():
-            _first_readings.setdefault(device, {device: size})
+        for device, gpu in _first_readings[wanted].items():
+            _first_readings.setdefault(device, {device: gpu})
     return _first_readings[wanted]
 
 
-def _query(wanted: str) -> dict[str, int]:
+def _query(wanted: str) -> dict[str, Reading]:
     if "cpu" in device_names(wanted) or not has_driver():
         return {}
     try:
         done = subprocess.run(
             [*_QUERY, wanted], capture_output=True, timeout=_TIMEOUT_S, check=True
         )
-        return dict(json.loads(done.stdout.rpartition(b"\n")[2]))
+        return dict(_parsed(word) for word in done.stdout.rpartition(b"\n")[2].decode().split())
     except (OSError, ValueError, subprocess.SubprocessError):
         return {}  # training and `murmura doctor` report the cause
 
 
-def _main(wanted: str) -> None:
-    from murmura.swarm.hosting.device import find_devices, free_bytes
+def _parsed(word: str) -> tuple[str, Reading]:
+    """Read `FREE[,TOTAL,NAME,UUID]`. Raises ValueError."""
+    free, *details = word.split(",")
+    if not details:
+        return "cuda:0", Reading(int(free))
+    total, name, uuid = details
+    return name, Reading(int(free), int(total), uuid)
 
-    sizes = {}
-    for device in find_devices(wanted):
+
+def _main(wanted: str) -> None:
+    from murmura.swarm.hosting import device
+    from murmura.swarm.hosting.errors import DeviceError
+
+    working = []
+    with suppress(DeviceError):
+        working = [gpu for gpu in device.find_devices(wanted) if gpu != "cpu"]
+    words = []
+    for gpu in working or filter(None, [device.choice.full]):
         with suppress(RuntimeError):  # a broken GPU will not be used
-            if device != "cpu":
-                index = device.partition(":")[2]
-                sizes[f"cuda:{index}" if index else device] = free_bytes(device)
-    sys.stdout.write("\n" + json.dumps(sizes))
+            free = device.free_bytes(gpu) if working else 0
+            total, uuid = device.size_and_uuid(gpu)
+            words.append(f"{free},{total},cuda:{gpu.partition(':')[2]},{uuid}")
+    sys.stdout.write("\n" + " ".join(words))
 
 
 if __name__ == "__main__":

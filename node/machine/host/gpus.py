@@ -96,9 +96,12 @@ def remedy(gpus: Sequence[Gpu], build: str) -> str:
 def _cuda_remedy(gpus: Sequence[Gpu], build: str) -> str:
     capabilities = [gpu.capability for gpu in gpus if gpu.capability]
     driver = gpus[0].driver
+    builds = dict(CUDA_BUILDS)
+    if build.startswith("cu") and build not in builds:
+        builds[build] = _limits_of(int(build[2:]))
     fitting = {
         name: driver_min
-        for name, (driver_min, supported) in CUDA_BUILDS.items()
+        for name, (driver_min, supported) in builds.items()
         if all(capability in supported for capability in capabilities)
     }
     if not fitting or (platform.machine() == "aarch64" and min(capabilities, default=80) < 80):
@@ -110,9 +113,15 @@ def _cuda_remedy(gpus: Sequence[Gpu], build: str) -> str:
         return update if name == build else f"{update}, and {_install(name)}"
     if build not in working:
         return _install(working[0])
-    if not capabilities and build != working[-1]:
-        return f"for a card older than the RTX 20 or an older driver, {_install(working[-1])}"
+    if not capabilities and builds[build] != CUDA_BUILDS["cu126"]:
+        return f"for a card older than the RTX 20 or an older driver, {_install('cu126')}"
     return ""
+
+
+def _limits_of(version: int) -> tuple[int, range]:
+    """For another build: the driver follows CUDA's major version, and the cards changed with 12.8."""
+    new, old = CUDA_BUILDS.values()
+    return (new if version >= 130 else old)[0], (new if version >= 128 else old)[1]
 
 
 def _install(build: str) -> str:

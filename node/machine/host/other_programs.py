@@ -10,6 +10,7 @@ from typing import Final
 
 import psutil
 
+from murmura.node.machine.host.gpu_memory import known_uuids
 from murmura.node.machine.host.gpus import nvidia_smi
 from murmura.swarm.hosting.device_names import device_names
 from murmura.swarm.system.readings import family
@@ -31,17 +32,37 @@ def running_program(names: Sequence[str]) -> str:
 
 def others_gpu_mb(device: str) -> int | None:
     """Return the most memory that other programs hold on one of this node's GPUs; None if unknown."""
-    names = device_names(device)
-    if "cpu" in names:
+    if "cpu" in device_names(device):
         return 0
     before = set(family(os.getpid()))
-    gpus = _GPU.split(nvidia_smi("--query", "--display=PIDS"))[1:]
-    if all(name.startswith("cuda") for name in names) and "CUDA_VISIBLE_DEVICES" not in os.environ:
-        used = {int(name.partition(":")[2] or 0) for name in names}
-        gpus = [gpu for index, gpu in enumerate(gpus) if index in used]
+    gpus = _listings(device)
+    listed = {int(pid) for gpu in gpus for pid in _PROCESS.findall(gpu)}
     # In a container, this node's own processes may be listed with the host's IDs.
-    others = set(psutil.pids()) - before - set(family(os.getpid()))
+    local = listed if are_others_hidden() else set(psutil.pids())
+    others = local - before - set(family(os.getpid()))
     return max((sum(_held_mb(gpu, others)) for gpu in gpus), default=None)
+
+
+def are_others_hidden() -> bool:
+    """Tell whether only this user's processes are visible, as with `ProtectProc=invisible`."""
+    return 1 not in psutil.pids()
+
+
+def _listings(device: str) -> list[str]:
+    """CUDA numbers the cards by their speed, and nvidia-smi by their slot."""
+    names = device_names(device)
+    if not all(name.startswith("cuda") for name in names):
+        return _query()
+    if gpus := [gpu for uuid in known_uuids(device) for gpu in _query(f"--id=GPU-{uuid}")]:
+        return gpus
+    if "CUDA_VISIBLE_DEVICES" in os.environ:
+        return _query()
+    used = {int(name.partition(":")[2] or 0) for name in names}
+    return [gpu for index, gpu in enumerate(_query()) if index in used]
+
+
+def _query(*selection: str) -> list[str]:
+    return _GPU.split(nvidia_smi("--query", "--display=PIDS", *selection))[1:]
 
 
 def _held_mb(listing: str, pids: Collection[int]) -> Iterator[int]:

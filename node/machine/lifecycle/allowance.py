@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import operator
 import time
 from pathlib import Path
@@ -25,10 +26,12 @@ _UNSAVED_SHARE: Final = 0.001
 
 
 class Allowance:
+    """Without a limit, it counts nothing."""
+
     def __init__(
-        self, month_gb: float, state_dir: Path, rates: Rates, writer: Writer = operator.call
+        self, month_gb: float | None, state_dir: Path, rates: Rates, writer: Writer = operator.call
     ) -> None:
-        self._bytes_max = round(month_gb * 1e9)
+        self._bytes_max = _bytes(month_gb)
         self._path = state_dir / FILE
         self._rates = rates
         self._writer = writer
@@ -38,8 +41,18 @@ class Allowance:
         self._saved_bytes = 0
         """These two are values of this process's counters."""
 
+    def limit(self, month_gb: float | None, now_unix_s: float) -> None:
+        self.count(now_unix_s, is_last=True)
+        self._bytes_max = _bytes(month_gb)
+        self._counted_bytes = self._saved_bytes = self._rates.total_bytes
+        self._rates.is_exhausted = False
+        self._rates.total_bytes_max = math.inf
+        self.count(now_unix_s)
+
     def count(self, now_unix_s: float, *, is_last: bool = False) -> bool:
         """Add the traffic since the last call, and return whether the allowance is used up."""
+        if self._bytes_max is None:
+            return False
         month = time.strftime("%Y-%m", time.localtime(now_unix_s))
         total = self._rates.total_bytes
         self._usage = self._usage.plus(month, total - self._counted_bytes)
@@ -60,10 +73,16 @@ class Allowance:
         return time.mktime((today.tm_year, today.tm_mon + 1, 1, 0, 0, 0, 0, 0, -1))
 
     def status(self) -> dict[str, Any]:
+        if self._bytes_max is None:
+            return {}
         return {"month_bytes": self._used_bytes, "month_bytes_max": self._bytes_max}
 
     def _write(self) -> None:
         write_atomically(self._path, bytes(msgpack.packb(encode(self._usage))))
+
+
+def _bytes(gb: float | None) -> int | None:
+    return None if gb is None else round(gb * 1e9)
 
 
 def _read(path: Path) -> Usage:

@@ -21,7 +21,11 @@ from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.files import Writer, write_atomically
 from murmura.node.machine.host.limits import usage
 from murmura.node.machine.host.logs import DISPLAY, utc_text
-from murmura.node.machine.host.other_programs import others_gpu_mb, running_program
+from murmura.node.machine.host.other_programs import (
+    are_others_hidden,
+    others_gpu_mb,
+    running_program,
+)
 from murmura.node.machine.lifecycle.allowance import Allowance
 from murmura.node.machine.lifecycle.state import NodeLifecycle
 from murmura.protocols.errors import RemoteProtocolError
@@ -55,6 +59,8 @@ class PausingService:
         self._config = config
         self._allowance = allowance
         self._rival = ""
+        self._rivals: object = None
+        """The settings by which `_rival` was found; None before the first reading."""
         self._is_gpu_unknown = False
         self._writer = writer
         self._path = state_dir / FILE
@@ -68,8 +74,7 @@ class PausingService:
         self._because: str | None = None
         self._looked: tuple[float, float, float] | None = None
         """The last load sample: its time, the machine's CPU seconds, and our own CPU seconds."""
-        self._measures = config.schedule_idle_load is not None
-        self._hand_over_s = max(HAND_OVER_S, config.drain_s)
+        self.hand_over_s = max(HAND_OVER_S, config.drain_s)
         self.may_train = trio.Event()
         """Set while training is allowed. Replaced if a pause arrives before training starts."""
         self.training_begun = False
@@ -96,12 +101,17 @@ class PausingService:
     def status(self) -> dict[str, Any]:
         until = self._core.kept.until_unix_s
         needs_resume = self._core.kept.asked and until is None
+        now_s = unix_s()
         return {
             "paused": self._because is not None,
             "reason": self._because,
             "until": utc_text(until) if until is not None else None,
             "needs_resume": needs_resume,
             "seconds_left": self._seconds_left() if self._because and not needs_resume else None,
+            "is_manual": self._core.kept.asked,
+            "outside_hours": self._allowed_unix_s(now_s) > now_s,
+            "hours_waived": self._core.kept.waived_until_unix_s is not None,
+            "hours": list(self._config.schedule_hours),
             **(self._allowance.status() if self._allowance else {}),
         }
 
@@ -122,6 +132,22 @@ class PausingService:
         self._look()
         return {**self.status(), "was_paused": was_paused, "delay": self._lifecycle.delay or None}
 
+    def train_now(self) -> dict[str, Any]:
+        """Resume, and ignore the hours until they next begin."""
+        self._core.waive_hours(self._allowed_unix_s(unix_s()))
+        return self.resume()
+
+    def configure(self, config: NodeConfig) -> None:
+        """Apply a changed schedule and allowance."""
+        self._config = config
+        hours = [hours_from_text(text) for text in config.schedule_hours]
+        self._core.configure(hours, config.schedule_idle_load, battery=config.schedule_on_battery)
+        self._writer(self._write)
+        if self._allowance:
+            self._allowance.limit(config.traffic_gb_month, unix_s())
+        if self._rivals is not None:
+            self._look()
+
     # --- helpers ---
 
     def _seconds_left(self) -> int | None:
@@ -129,14 +155,30 @@ class PausingService:
         now_s = unix_s()
         end_s = self._allowance.available_unix_s(now_s) if self._allowance else now_s
         end_s = max(end_s, self._core.kept.until_unix_s or 0.0)
-        end = time.localtime(end_s)
-        if minutes := self._core.minutes_until_allowed(60 * end.tm_hour + end.tm_min):
-            end_s = time.mktime((*end[:4], end.tm_min + minutes, 0, 0, 0, -1))
+        if end_s >= (self._core.kept.waived_until_unix_s or 0.0):
+            end_s = self._allowed_unix_s(end_s)
         return round(end_s - now_s) if end_s > now_s else None
 
+    def _allowed_unix_s(self, earliest_s: float) -> float:
+        """Return the first time at which the hours allow training."""
+        local = time.localtime(earliest_s)
+        if minutes := self._core.minutes_until_allowed(60 * local.tm_hour + local.tm_min):
+            return time.mktime((*local[:4], local.tm_min + minutes, 0, 0, 0, -1))
+        return earliest_s
+
     async def _read_rival(self) -> None:
+        rivals = (self._config.schedule_programs, self._config.schedule_gpu_mb)
         if self._config.yields_to_programs:
             self._rival = await trio.to_thread.run_sync(self._find_rival, abandon_on_cancel=True)
+        else:
+            self._rival = ""
+        if rivals != self._rivals:
+            self._rivals = rivals
+            self._core.redefine_rivals()
+            if self._config.schedule_programs and are_others_hidden():
+                log.warning(
+                    "schedule_programs cannot see other users' programs; a unit needs ProtectProc=default"
+                )
 
     def _find_rival(self) -> str:
         if name := running_program(self._config.schedule_programs):
@@ -176,7 +218,7 @@ class PausingService:
         if had_rival and not self._core.rival and self._lifecycle.takes_work and not self.embedded:
             # The free memory is measured once per process, and the rival has lowered it.
             self._lifecycle.drain_to_restart(
-                "to use the memory that is free again", self._hand_over_s
+                "to use the memory that is free again", self.hand_over_s
             )
         else:
             self._act()
@@ -190,7 +232,7 @@ class PausingService:
             self._lifecycle.resumed("the pause is over")
             self.may_train.set()
         elif self.training_begun:
-            deadline_s = self._config.drain_s if self._core.rival else self._hand_over_s
+            deadline_s = self._config.drain_s if self._core.rival else self.hand_over_s
             self._lifecycle.drain_to_pause(self._because, deadline_s)
         else:
             if self.may_train.is_set():
@@ -199,7 +241,8 @@ class PausingService:
 
     def _others_cores(self) -> float | None:
         """Return how many cores other programs have used since the last sample."""
-        if not self._measures:
+        if self._config.schedule_idle_load is None:
+            self._looked = None
             return None
         now_s = trio.current_time()
         all_s = cores_busy()

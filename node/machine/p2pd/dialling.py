@@ -5,6 +5,7 @@ Attempts are staggered and the first success wins, because routers drop dials ra
 
 from __future__ import annotations
 
+import platform
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -138,6 +139,11 @@ def dial_failure(reason: str) -> str:
     """Replace go-libp2p's report of a failed dial with its cause and what to do."""
     if "peer id mismatch" in reason:
         return "another node has this address now; ask for a fresh invite"
+    if "no route to host" in reason and platform.system() == "Darwin":
+        return (
+            "no route to that node; if it is in your local network, allow access in System Settings >"
+            " Privacy & Security > Local Network, or start this node from Terminal"
+        )
     if "all dials failed" in reason:
         return "that node is stopped or unreachable; ask for it to be started, or see `murmura help connecting`"
     return reason

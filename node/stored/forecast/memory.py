@@ -10,7 +10,7 @@ from typing import Any, Final
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.container import memory_limit_bytes
-from murmura.node.machine.host.gpu_memory import device_count, gpu_memory_bytes
+from murmura.node.machine.host.gpu_memory import device_count, gpu_memory_bytes, gpu_total_bytes
 from murmura.node.modes import info_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.kinds.models.registry import model_kind
@@ -111,6 +111,8 @@ def forecast_lines(spec: RunSpec, config: NodeConfig) -> list[str]:
 def check_fits(spec: RunSpec, config: NodeConfig, *, spare_bytes: int | None = None) -> str:
     """Say what the run takes here. Raises ConfigError if this machine can hold no part of it.
 
+    GPU memory that other programs hold is no reason to refuse; see `gpu_shortage`.
+
     Args:
       spare_bytes: of the host; None takes all memory that this node may ever have.
     """
@@ -119,6 +121,8 @@ def check_fits(spec: RunSpec, config: NodeConfig, *, spare_bytes: int | None = N
     if not parts:
         _check_batch(spec, config, memory)
         return "nothing to forecast"
+    if not any(_fits(spec, part, memory) for part in parts):
+        memory = replace(memory, gpu_bytes=max(memory.gpu_bytes, gpu_total_bytes(config.device)))
     part = min(parts, key=lambda part: (not _fits(spec, part, memory), _least_bytes(part)))
     if not _fits(spec, part, memory):
         raise ConfigError(
@@ -131,8 +135,19 @@ def check_fits(spec: RunSpec, config: NodeConfig, *, spare_bytes: int | None = N
     return f"{part.name} {describe_need(spec, part, memory)}"
 
 
+def gpu_shortage(spec: RunSpec, config: NodeConfig) -> str:
+    """Say what a node lacks only because other programs used its GPU at startup; usually nothing."""
+    free = _local_memory(config)
+    whole = replace(free, gpu_bytes=max(free.gpu_bytes, gpu_total_bytes(config.device)))
+    parts = [part for part in _candidates(spec, config) if _fits(spec, part, whole)]
+    if not parts or fits_gpu(spec, config, free.gpu_bytes):
+        return ""
+    need = min(least_need(spec, part, whole).gpu_bytes for part in parts)
+    return f"other programs leave less than the {_text_of(need)} of GPU memory that the run needs"
+
+
 def fits_gpu(spec: RunSpec, config: NodeConfig, gpu_bytes: int) -> bool:
-    """Tell whether a node would accept the run if it started with this much free GPU memory."""
+    """Tell whether a node could train the run if it started with this much free GPU memory."""
     memory = replace(_local_memory(config), gpu_bytes=gpu_bytes)
     parts = _candidates(spec, config)
     return not parts or any(_fits(spec, part, memory) for part in parts)

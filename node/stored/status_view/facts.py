@@ -9,7 +9,7 @@ from murmura.node.stored.status_view.members import Members
 from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
 from murmura.node.stored.status_view.stages import Stage, paused_holder
 from murmura.protocols.answers import Answers, general_text, score_text
-from murmura.protocols.shown import counted, size_text
+from murmura.protocols.shown import counted
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,24 +74,13 @@ def averaging_facts(section: Section) -> Iterator[Fact]:
 
 
 def membership_facts(report: Status) -> Iterator[Fact]:
-    """Describe the latest amendment, the team, and this node's connection and traffic."""
+    """Describe the latest amendment and this node's connection."""
     for item in service_of(report, "amendments").get("applied", ())[-1:]:
         when = "" if item["step"] is None else f" at step {item['step']:,}"
         yield Fact("amendment", f"{item['number']}{when}: {item['summary']}")
-    team = service_of(report, "team")
-    if team.get("queued"):
-        yield Fact("team", f"run {team['number']}; queued: {', '.join(team['queued'])}")
-    elif team.get("following"):
-        yield Fact("team", f"run {team['number']}; this node follows the owner's later runs")
     network = report["network"]
     if network.get("reachable"):
         yield Fact("reachable", _reachable(network))
-    if network.get("sent_bytes"):
-        sent, received = (size_text(network[key]) for key in ("sent_bytes", "received_bytes"))
-        yield Fact("traffic", f"{sent} sent and {received} received since startup")
-    if "month_bytes" in (pausing := service_of(report, "pausing")):
-        used, most = (size_text(pausing[key]) for key in ("month_bytes", "month_bytes_max"))
-        yield Fact("allowance", f"{used} of {most} used this month")
 
 
 def _reachable(network: Section) -> str:

@@ -25,6 +25,8 @@ class Figures:
     best_step: int | None
     samples_per_second: float | None
     run_samples_per_second: float | None
+    tokens_per_sample: float | None
+    learning_rate: float | None
     speedup: float | None
     local_batch: int | None
     local_steps: int | None
@@ -39,6 +41,8 @@ class Tile:
 
     label: str
     text: str | None
+    is_detail: bool = False
+    """The page folds it away."""
 
 
 def figure_text(value: float | None) -> str | None:
@@ -66,6 +70,8 @@ def figures_of(report: Status, members: Members, activity: Activity) -> Figures:
         best_step=section.get("best_step"),
         samples_per_second=rates.get("samples_per_second"),
         run_samples_per_second=rates.get("run_samples_per_second"),
+        tokens_per_sample=report["run"].get("tokens_per_sample"),
+        learning_rate=report["run"].get("learning_rate"),
         speedup=section.get("speedup"),
         local_batch=section.get("local_batch"),
         local_steps=section.get("local_steps"),
@@ -88,16 +94,20 @@ def tiles_of(figures: Figures, activity: Activity) -> Iterator[Tile]:
     validation = figure_text(figures.validation_loss)
     since = "" if figures.validation_step is None else f" at {figures.validation_step:,}"
     yield Tile("validation loss", validation and validation + since)
-    yield Tile("samples/s", figure_text(rate))
+    if rate and figures.tokens_per_sample:
+        yield Tile("tokens/s", figure_text(rate * figures.tokens_per_sample))
+    yield Tile("samples/s", figure_text(rate), is_detail=bool(figures.tokens_per_sample))
+    if figures.learning_rate is not None:
+        yield Tile("learning rate", f"{figures.learning_rate:.3g}")
     yield Tile("members", figure_text(figures.members))
     if activity.seconds_left is not None:
         yield Tile("time left", duration(activity.seconds_left))
     if figures.speedup is not None:
-        yield Tile("throughput", f"{figures.speedup:.1f}x")
+        yield Tile("throughput", f"{figures.speedup:.1f}x", is_detail=figures.members == 1)
     if figures.local_batch:
-        yield Tile("local batch", figure_text(figures.local_batch))
-        yield Tile("round length", f"{figures.round_seconds:.1f} s")
+        yield Tile("local batch", figure_text(figures.local_batch), is_detail=True)
+        yield Tile("round length", f"{figures.round_seconds:.1f} s", is_detail=True)
     if figures.best_loss is not None:
-        yield Tile("initial validation loss", figure_text(figures.initial_loss))
+        yield Tile("initial validation loss", figure_text(figures.initial_loss), is_detail=True)
         best = f"best validation loss (step {figures.best_step:,})"
-        yield Tile(best, figure_text(figures.best_loss))
+        yield Tile(best, figure_text(figures.best_loss), is_detail=True)

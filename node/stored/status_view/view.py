@@ -15,6 +15,7 @@ from murmura.node.stored.status_view.facts import (
     work_facts,
 )
 from murmura.node.stored.status_view.figures import Figures, Tile, figures_of, tiles_of
+from murmura.node.stored.status_view.lending import actions_of, lending_facts, lifetime_text
 from murmura.node.stored.status_view.members import Members, members_of
 from murmura.node.stored.status_view.notices import Notice, notices_of, problems_of
 from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
@@ -59,6 +60,10 @@ class StatusView:
     averaging: tuple[Fact, ...]
     accepted: str
     membership: tuple[Fact, ...]
+    lending: tuple[Fact, ...]
+    lifetime: str
+    """This machine's work in all its runs."""
+    actions: tuple[str, ...]
 
 
 def view_of(status: Status) -> StatusView:
@@ -95,6 +100,9 @@ def view_of(status: Status) -> StatusView:
         averaging=tuple(averaging_facts(section)) if run["mode"] == "collective" else (),
         accepted=contributions_text(service_of(report, "contributions"), members.own_id),
         membership=tuple(membership_facts(report)),
+        lending=tuple(lending_facts(report)),
+        lifetime=lifetime_text(report),
+        actions=tuple(actions_of(report)),
     )
 
 

@@ -23,7 +23,7 @@ def start(tmp_path_factory):
 
 
 def test_each_working_gpu_gets_a_node_and_a_share_of_the_limits(start, monkeypatch):
-    one_answer = [{"cuda:1": 1 << 34, "cuda:3": 1 << 34}]
+    one_answer = [dict.fromkeys(("cuda:1", "cuda:3"), gpu_memory.Reading(1 << 34))]
     monkeypatch.setattr(gpu_memory, "_query", lambda _: one_answer.pop())
     monkeypatch.setattr(gpu_memory, "_first_readings", {})
     limits = {"threads": 6, "memory_max_mb": 1000, "upload_mbit_s": 20.0, "nice": 0}

@@ -26,12 +26,15 @@ class Answer:
         return json.loads(self.body)
 
 
-async def get(port: int, path: str, *, method: str = "GET", **headers: str) -> Answer:
+async def get(
+    port: int, path: str, *, method: str = "GET", body: str = "", **headers: str
+) -> Answer:
     """Ask on a connection of its own. Header names are written with `_` for `-`."""
     lines = {"Host": f"127.0.0.1:{port}", "Connection": "close"}
+    lines |= {"Content-Length": str(len(body))} if body else {}
     lines |= {name.replace("_", "-"): value for name, value in headers.items()}
     head = "".join(f"{name}: {value}\r\n" for name, value in lines.items() if value)
-    return await send(port, f"{method} {path} HTTP/1.1\r\n{head}\r\n".encode())
+    return await send(port, f"{method} {path} HTTP/1.1\r\n{head}\r\n{body}".encode())
 
 
 async def send(port: int, raw: bytes) -> Answer:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import importlib.util
-import shutil
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -27,16 +25,7 @@ from tests.node.cli.samples import (
     troubled_status,
 )
 
-CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
-
-pytestmark = [
-    pytest.mark.guard,
-    pytest.mark.process,
-    pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed"),
-    pytest.mark.skipif(
-        importlib.util.find_spec("playwright") is None, reason="playwright is not installed"
-    ),
-]
+pytestmark = [pytest.mark.guard, pytest.mark.process]
 
 MARKUP = "<img src=x onerror=\"document.title='owned'\"><script>document.title='owned'</script>"
 OTHERS = [f"12D3KooW{letter * 40}" for letter in "ABC"]
@@ -140,38 +129,6 @@ def served(status: dict[str, Any], token: str = "") -> Iterator[int]:
         thread.join(20)
 
 
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Any]:
-    from playwright.sync_api import sync_playwright
-
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(
-            executable_path=CHROMIUM, args=["--no-sandbox", "--disable-gpu"]
-        )
-        yield browser
-        browser.close()
-
-
-@pytest.fixture
-def opened(browser: Any) -> Iterator[Callable[..., Any]]:
-    """Give a function that opens a URL in a window of its own, with the errors that it met in `page.errors`."""
-    contexts = []
-
-    def open_page(url: str, width: int = 1280, **options: Any) -> Any:
-        context = browser.new_context(viewport={"width": width, "height": 800}, **options)
-        contexts.append(context)
-        page = context.new_page()
-        page.errors = []
-        page.on("console", lambda said: said.type == "error" and page.errors.append(said.text))
-        page.on("pageerror", lambda error: page.errors.append(str(error)))
-        page.goto(url)
-        return page
-
-    yield open_page
-    for context in contexts:
-        context.close()
-
-
 @pytest.mark.parametrize("width", [1280, 360])
 @pytest.mark.parametrize("mode", sorted(SECTIONS))
 def test_the_swarm_is_drawn_and_fits_the_window(opened: Any, mode: str, width: int) -> None:
@@ -200,7 +157,9 @@ def test_the_stages_show_their_load_and_the_bottleneck(opened: Any) -> None:
 def test_a_figure_has_its_unit_behind_it(opened: Any) -> None:
     with served(status_of("gossip")) as port:
         page = opened(f"http://127.0.0.1:{port}/")
-        page.wait_for_selector("#part dt")
+        page.wait_for_selector(".figure")
+        assert "loop lag" not in page.inner_text("main")
+        page.click("#internals summary")
         assert "accuracy\n96.9 %" in page.inner_text("#part")
         assert "loop lag\n3.2 ms" in page.inner_text("#machine")
 
@@ -374,3 +333,18 @@ def test_a_pipeline_without_a_stage_is_waiting(opened: Any) -> None:
         assert page.inner_text("#state.idle") == "waiting"
         assert page.inner_text("#reason") == "waiting for a host for stage 1"
         assert "time left" not in page.inner_text("#figures")
+
+
+def test_a_read_only_page_shows_what_a_lender_asks_and_no_controls(opened: Any) -> None:
+    status = serving_status(samples_per_second=80.0)
+    status["run"] |= {"tokens_per_sample": 100, "learning_rate": 0.0002}
+    status["services"] |= {
+        "team": {"number": 2, "upcoming": [MARKUP]},
+        "contributions": {"lifetime": {"runs": 2, "work": {"tokens": 5000}}},
+    }
+    with served(status) as port:
+        page = opened(f"http://127.0.0.1:{port}/")
+        page.wait_for_selector("#lent dd")
+        for text in ("8,000\ntokens/s", "0.0002\nlearning rate", "5,000 tokens in 2 runs", MARKUP):
+            assert text in page.inner_text("main")
+        assert page.locator("img, button:visible").count() == 0

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from trio.testing import MockClock
 
-from murmura.node.machine.host import other_programs
+from murmura.node.machine.host import gpu_memory, other_programs
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.lifecycle import pausing
 from murmura.node.machine.lifecycle.allowance import Allowance
@@ -205,3 +205,84 @@ def test_a_used_allowance_pauses_until_the_first_allowed_hour_of_next_month(tmp_
             return service.status()["seconds_left"]
 
     assert time.localtime(december_s + trio.run(main))[:5] == (2027, 1, 1, 9, 0)
+
+
+def test_training_now_lasts_through_a_restart_but_not_into_the_next_day(tmp_path, monkeypatch):
+    def set_hour(hour):
+        now_s = time.mktime((2026, 6, 1, hour, 0, 0, 0, 0, -1))
+        monkeypatch.setattr(pausing, "unix_s", lambda: now_s)
+
+    async def main():
+        set_hour(12)
+        async with started(tmp_path, schedule_hours=("22-7",)) as (service, _):
+            assert not service.train_now()["paused"]
+            service.pause(None)
+            assert service.resume()["paused"]
+            service.train_now()
+            service.configure(NodeConfig(schedule_hours=("21-7",)))
+            assert service.status()["paused"]
+            service.train_now()
+        for hour, trains in ((20, True), (24 + 6, True), (24 + 7, False)):
+            set_hour(hour)
+            async with started(tmp_path, schedule_hours=("21-7",)) as (service, _):
+                assert service.training_begun is trains
+
+    trio.run(main)
+
+
+def test_an_allowance_is_set_and_lifted_while_the_node_runs(tmp_path, monkeypatch):
+    monkeypatch.setattr(pausing, "unix_s", lambda: MARCH_S)
+
+    async def main():
+        async with started(tmp_path, Allowance(None, tmp_path, rates := Rates())) as (service, _):
+            for limit_gb, is_used_up in (
+                (1.0, False),
+                (0.5, True),
+                (3.0, False),
+                (2.0, True),
+                (None, False),
+            ):
+                await rates.sending(10**9)
+                service.configure(NodeConfig(traffic_gb_month=limit_gb))
+                assert service.status()["paused"] is rates.is_exhausted is is_used_up
+
+    trio.run(main)
+
+
+def test_a_node_stops_yielding_to_a_program_that_is_no_longer_listed(tmp_path, monkeypatch):
+    monkeypatch.setattr(pausing, "running_program", lambda _: "game")
+
+    async def main():
+        async with started(tmp_path, schedule_programs=("game",)) as (service, _):
+            assert service.status()["paused"]
+            service.configure(NodeConfig())
+            await trio.sleep(2 * pausing.LOOK_EVERY_S)
+            assert not service.status()["paused"]
+
+    virtual_time.run(main)
+
+
+def test_hidden_processes_count_on_the_gpu_and_cause_a_warning(tmp_path, monkeypatch, caplog):
+    text = listing({os.getpid(): "9000 MiB", os.getppid(): "300 MiB"})
+    monkeypatch.setattr(other_programs, "nvidia_smi", lambda *_: text)
+    monkeypatch.setattr(psutil, "pids", lambda: [os.getpid()])
+    assert other_programs.others_gpu_mb("auto") == 300
+
+    async def main():
+        async with started(tmp_path, schedule_programs=("game",)):
+            assert "ProtectProc" in caplog.text
+
+    trio.run(main)
+
+
+def test_a_card_is_matched_by_its_uuid(monkeypatch):
+    slow, fast = ({os.getppid(): size} for size in ("300 MiB", "2000 MiB"))
+
+    def nvidia_smi(*words):
+        return listing(fast) if "--id=GPU-f" in words else listing(slow, fast)
+
+    monkeypatch.setattr(other_programs, "nvidia_smi", nvidia_smi)
+    monkeypatch.setitem(
+        gpu_memory._first_readings, "cuda", {"cuda:0": gpu_memory.Reading(1, 1, "f")}
+    )
+    assert other_programs.others_gpu_mb("cuda") == 2000

@@ -32,3 +32,16 @@ def test_only_a_free_port_that_is_meant_for_the_node_is_used(environ, asked, inn
     listen, public = with_mapped_port([f"{ANY}{asked}"], environ, check_free)
     assert listen == [f"{ANY}{inner}"]
     assert public == [f"/ip4/192.0.2.1/tcp/{port}" for port in outer]
+
+
+def test_an_ssh_shell_finds_the_port_in_the_containers_first_process(tmp_path, monkeypatch):
+    monkeypatch.setattr("murmura.node.machine.rented._FIRST_PROCESS", file := tmp_path / "environ")
+
+    def public(**environ):
+        return with_mapped_port([f"{ANY}0"], environ, check_free)[1]
+
+    assert public(SSH_CONNECTION="x") == []
+    file.write_bytes(b"PUBLIC_IPADDR=192.0.2.1\0\xff\0VAST_TCP_PORT_4001=14001\0")
+    assert public() == []
+    assert public(SSH_CONNECTION="x") == ["/ip4/192.0.2.1/tcp/14001"]
+    assert public(SSH_CONNECTION="x", PUBLIC_IPADDR="192.0.2.2") == ["/ip4/192.0.2.2/tcp/14001"]

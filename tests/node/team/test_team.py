@@ -269,3 +269,17 @@ async def test_an_answer_confirms_a_join_to_a_stored_run_once(world, owner, invi
     for _ in range(2):
         await member.node.joining.greet(owner.node.peer_id)
     assert calls == ["joined"]
+
+
+@in_team
+async def test_a_follower_sees_the_queue_of_the_node_that_the_owner_chose(world, owner, invite):
+    follower = await Daemon(world, "f").start(join=invite, follow=True)
+    other = await Daemon(world, "g").start(join=invite_of(follower.node))
+    owner.queue("second", now=False)
+    await trio.sleep(35)
+    assert follower.team.status()["upcoming"] == ["second"]
+    replayed = owner.team._queued
+    other.team._upcoming._queued = lambda: replayed
+    Queue(owner.node.machine.paths).remove("second", OWNER)
+    await trio.sleep(45)
+    assert follower.team.status()["upcoming"] == []

@@ -12,6 +12,7 @@ from murmura.node.commands.user_service.installing import settings_file
 from murmura.node.commands.user_service.managers import service_manager
 from murmura.node.daemon.assembly.startup import prepared
 from murmura.node.errors import ConfigError
+from murmura.node.machine.host.changing import record_start
 from murmura.node.machine.host.config import load
 from murmura.node.machine.host.files import exclusive
 from murmura.protocols.ids import PeerID, RunID
@@ -109,3 +110,12 @@ def test_a_stored_run_can_be_named(home, capsys):
 def test_logs_say_that_no_service_is_installed(home, capsys):
     run(["service", "logs"])
     assert "No service is installed" in capsys.readouterr().err
+
+
+def test_installing_keeps_changed_settings_unless_it_names_them(home):
+    record_start(load({"state_dir": str(home), "threads": 2}))
+    for key in ("threads", "upload_mbit_s"):
+        assert run(["config", "set", key, "none", "--state-dir", str(home)]) == 0
+    assert run([*INSTALL, "--join", INVITE, "--threads", "2", "--state-dir", str(home)]) == 0
+    config = load(config_file=settings_file()).config
+    assert (config.threads, config.upload_mbit_s) == (2, None)

@@ -1,4 +1,4 @@
-"""`murmura config`: shows the effective settings and their origins, and validates them."""
+"""`murmura config`: shows, changes and validates settings."""
 
 from __future__ import annotations
 
@@ -11,13 +11,18 @@ import click
 from murmura.node.commands.cli.chosen_node import ChosenNode
 from murmura.node.commands.cli.options import json_option, node_options, print_json, text_options
 from murmura.node.commands.create.draft import toml
+from murmura.node.errors import ConfigError, NotRunningError
+from murmura.node.machine.host.changes import CHANGEABLE
+from murmura.node.machine.host.changing import parse_changes, store_changes
 from murmura.node.machine.host.config import EffectiveSettings, Setting
+from murmura.node.machine.host.paths import make_private_dir
+from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 
 
 @click.group()
 def command() -> None:
-    """Show or validate settings, run files and data."""
+    """Show or change settings, and validate run files and data."""
 
 
 @command.command()
@@ -39,6 +44,36 @@ def show(*, effective: bool, as_json: bool, node: ChosenNode) -> None:
         click.echo(f"{line:<48} # {item.origin}" if effective else line)
     for name, path in _paths(loaded).items():
         click.echo(f"# {name}: {path}")
+
+
+@command.command(name="set", epilog=f"Settings: {', '.join(CHANGEABLE)}.")
+@click.argument("key")
+@click.argument("value")
+@json_option
+@node_options
+def change(*, key: str, value: str, as_json: bool, node: ChosenNode) -> None:
+    """Change the node's hours or a limit, now and for later starts.
+
+    For example, `murmura config set schedule_hours 22:00-07:00`. Separate several values with
+    commas. The value `none` restores the default, which removes a limit.
+    """
+    key = key.replace("-", "_")
+    texts: dict[str, Any] = {key: value}
+    values = parse_changes(texts)
+    loaded = node.settings()
+    try:
+        with node.connect() as client:
+            applies = "after a reload" if client.call("configure", **texts)["reloads"] else "now"
+    except NotRunningError:
+        make_private_dir(loaded.paths.state_dir)
+        store_changes(loaded, values)
+        applies = "at the next start"
+    if as_json:
+        print_json({"schema_version": 1, "settings": values, "applies": applies})
+    else:
+        plain = encode(values[key])
+        line = f"{key} is unset" if plain in (None, []) else f"{key} = {toml(plain)}"
+        click.echo(f"{line}; this applies {applies}")
 
 
 @command.command()
@@ -160,7 +195,6 @@ def data(
 
 
 def _check_invite(text: str) -> None:
-    from murmura.node.errors import ConfigError
     from murmura.protocols.invite import InviteError, invite_from_text
 
     try:

@@ -6,11 +6,14 @@ import click
 
 from murmura.node import exit_codes
 from murmura.node.commands.cli.chosen_node import ChosenNode
-from murmura.node.commands.cli.options import json_option, node_options, print_json
+from murmura.node.commands.cli.options import json_option, node_options, print_json, print_note
 from murmura.protocols.shown import shown
 
 
 @click.command()
+@click.option(
+    "--now", is_flag=True, help="Train outside the scheduled hours, until they next begin."
+)
 @click.option(
     "--force",
     is_flag=True,
@@ -20,10 +23,12 @@ from murmura.protocols.shown import shown
 )
 @json_option
 @node_options
-def command(*, as_json: bool, node: ChosenNode, force: bool = False) -> int:
+def command(*, as_json: bool, node: ChosenNode, force: bool = False, now: bool = False) -> int:
     """Resume a paused node. It rejoins the run and trains when its schedule allows."""
+    if force and now:
+        raise click.UsageError("pass only one of --force and --now")
     with node.connect() as client:
-        answer = client.call("stop_waiting" if force else "resume")
+        answer = client.call("stop_waiting" if force else "train_now" if now else "resume")
     if as_json:
         print_json(answer)
     elif force:
@@ -31,6 +36,8 @@ def command(*, as_json: bool, node: ChosenNode, force: bool = False) -> int:
         click.echo(f"no longer waiting: {shown(lost)}")
     elif answer["paused"]:
         click.echo(f"still paused: {answer['reason']}")
+        if answer.get("outside_hours") and not answer["hours_waived"]:
+            print_note("`murmura resume --now` trains outside these hours")
     elif answer.get("delay"):
         click.echo(f"not resumed yet: {answer['delay']}")
     else:

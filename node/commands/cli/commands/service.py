@@ -33,6 +33,7 @@ def command() -> None:
         "data",
         "name",
         "follow",
+        "page",
         "threads",
         "upload_mbit_s",
         "traffic_gb_month",

@@ -1,0 +1,36 @@
+"""The control page's actions: a few commands of the control socket, over HTTP."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any, Final
+
+from quart import abort, request
+from quart_trio import QuartTrio
+
+from murmura.node.errors import NodeError
+from murmura.node.machine.control.messages import REQUEST_BYTES_MAX, Request
+from murmura.node.machine.control.server import Handler
+from murmura.protocols.schema import SchemaError, decode
+
+_ACTIONS: Final = frozenset({"pause", "resume", "train_now", "settings", "configure", "invite"})
+"""None of them takes a path."""
+
+
+def add_actions(app: QuartTrio, commands: Mapping[str, Handler]) -> None:
+    app.config["MAX_CONTENT_LENGTH"] = REQUEST_BYTES_MAX
+
+    @app.post("/api/actions/<name>")
+    async def act(name: str) -> tuple[dict[str, Any], int]:
+        if name not in _ACTIONS:
+            abort(404)
+        try:
+            params = json.loads(await request.get_data())
+            asked = decode(Request, {"method": name, "params": params})
+        except (RecursionError, SchemaError, ValueError):
+            abort(400)
+        try:
+            return await commands[name](asked.params), 200
+        except NodeError as error:
+            return {"reason": error.reason, "hint": error.hint}, 422
