@@ -32,7 +32,7 @@ class Steps:
         self._optimizer = context.run.optimizer
         self._untested = 0
         """Steps since the last whose gain was measured."""
-        self._samples = 0
+        self._samples: int | None = None
         """This peer's part of the work that members divide."""
         self._source = context.source
         self._models = models
@@ -70,7 +70,7 @@ class Steps:
         if assignment is None:
             is_due = self._is_evaluated(before, learner.trained)
         else:
-            is_due = self._completes_interval(len(assignment.positions))
+            is_due = self._completes_interval(assignment)
         return trained, self.evaluate(writes=True) if is_due and trained.finite else None
 
     def evaluate(self, *, writes: bool = False) -> Evaluation | None:
@@ -119,10 +119,13 @@ class Steps:
             return not self._models.spec.one_model
         return step // every > before // every
 
-    def _completes_interval(self, samples: int) -> bool:
+    def _completes_interval(self, assignment: Assignment) -> bool:
         """Count only this peer's samples, so that evaluations take the same share in any group."""
         training = self._training
         interval = training.evaluate_every * training.batch
+        samples = len(assignment.positions)
+        if self._samples is None:  # after a restart, assume this share of every earlier step
+            self._samples = round(assignment.progress * samples)
         before = self._samples
         self._samples += samples
         is_over = self._samples >= training.steps * training.batch
