@@ -18,6 +18,7 @@ from murmura.swarm.gossip.timing import Pace
 from murmura.swarm.models.footprint import optimizer_vectors
 from murmura.swarm.planning.estimates import (
     ASSUMED_ROUND_TRIP_S,
+    LOCAL_BYTES_S,
     Estimate,
     MemberSpeed,
     StepLoad,
@@ -33,8 +34,6 @@ _CALL_S: Final = 0.005
 """The CPU time of both ends of a call besides the arithmetic, as measured with 500 rows."""
 _EXPERT_S: Final = 0.0015
 """What each expert of a call adds to that."""
-_LOCAL_BYTES_S: Final = 1e9 / 8
-"""A link of this speed is taken to be a local network."""
 _LOCAL_ROUND_TRIP_S: Final = 0.001
 _BACKUP_SHARE_MAX: Final = 0.5
 """Backups that do not fit share the link with the calls, and become less frequent."""
@@ -82,7 +81,7 @@ def step_time(
     interval = pace.interval(busy_s + calls_s, free_bytes_s)
     pushed = pace.push_bytes / interval + pace.once_bytes / pace.local_steps
     link_s = calls_s + pushed / free_bytes_s
-    round_trip_s = _LOCAL_ROUND_TRIP_S if upload_bytes_s >= _LOCAL_BYTES_S else ASSUMED_ROUND_TRIP_S
+    round_trip_s = _LOCAL_ROUND_TRIP_S if upload_bytes_s >= LOCAL_BYTES_S else ASSUMED_ROUND_TRIP_S
     latency_s = 2 * model.layers * round_trip_s if nodes > 1 else 0.0
     path_s = (busy_s + calls_s) / in_flight + latency_s
     step_s = max(busy_s, link_s, path_s, spec.batch_every_s)

@@ -12,6 +12,8 @@ ASSUMED_MEMBERS: Final = 3
 ASSUMED_UPLOAD_BYTES_S: Final = 20e6 / 8
 ASSUMED_ROUND_TRIP_S: Final = 0.05
 """Forecasts assume homes on one continent. No running protocol depends on these three values."""
+LOCAL_BYTES_S: Final = 1e9 / 8
+"""A link of this speed is taken to be a local network."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from murmura.node.commands.create.choices import Choices
 from murmura.node.machine.host.config import load
@@ -15,8 +14,7 @@ from murmura.node.stored.forecast.job import job_seconds
 from murmura.node.stored.forecast.plan import estimate
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import duration
-
-_LOCAL_BYTES_S: Final = 1e9 / 8
+from murmura.swarm.planning.estimates import LOCAL_BYTES_S
 
 
 def duration_advice(run: RunSpec, choices: Choices) -> Iterator[str]:
@@ -37,7 +35,7 @@ def duration_advice(run: RunSpec, choices: Choices) -> Iterator[str]:
         if choices.upload:
             cases.append(f"{linked} on {group} with {hardware.link}")
         else:
-            local = _duration(run, Hardware(compute, _LOCAL_BYTES_S), nodes)
+            local = _duration(run, Hardware(compute, LOCAL_BYTES_S), nodes)
             cases.append(f"{local} on {group} in a local network, or {linked} with {hardware.link}")
     yield f"Time for the whole job: about {'; '.join(cases)}"
     if choices.hours and not choices.tflops:
