@@ -596,14 +596,17 @@ class ExpertPlacing:
             return
         expert.frozen = True
         held = await self.snapshots.newest(uid)
-        taken = False
+        answer = None
         if held is not None:
             answer = await self.ask(peer, HandOver(held.offer), deadline_s=_KEEP_S)
-            taken = isinstance(answer, Taken) and answer.taken
+        taken = isinstance(answer, Taken) and answer.taken
         log.info("expert handed over: expert=%s peer=%s taken=%s", uid, peer, taken)
         expert.frozen = False
         successor = answer.epoch if taken and isinstance(answer, Taken) else 0
-        self._driver.feed(HandedOver(trio.current_time(), uid, generation, taken, successor))
+        is_leaving = answer == "draining"
+        self._driver.feed(
+            HandedOver(trio.current_time(), uid, generation, taken, successor, is_leaving)
+        )
 
     async def _probe(self, peer: PeerID) -> None:
         alive = False
@@ -715,6 +718,8 @@ class ExpertPlacing:
     async def _take_over(self, peer: PeerID, offer: SnapshotOffer) -> int:
         """Return the generation in which we now host it, or 0. Raises Refusal, RemoteProtocolError."""
         uid = self._offer_untrusted(peer, offer)
+        if self.core.draining:
+            raise Refusal("draining", "this node is leaving and cannot host experts")
         if uid in self._handing:
             raise Refusal("busy", "that expert is being taken over", 1.0)
         offered = self._handing[uid] = _Offered(trio.Event())

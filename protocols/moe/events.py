@@ -135,6 +135,8 @@ class HandedOver:
     taken: bool
     successor: int = 0
     """The new generation, as reported by the successor."""
+    is_leaving: bool = False
+    """The other node has refused because it is leaving."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -638,6 +638,8 @@ class Placement:
         else:
             self.membership.refused_s[to] = event.now_s
             self._moves.clear()
+        if event.is_leaving:
+            self.membership.leave([to], event.now_s)
         if event.taken and changes(event.successor) == changes(event.epoch) + 1:
             # Do not wait for the DHT: we may exit and restart before it lists the successor.
             memory = self._memory[uid]

@@ -83,6 +83,18 @@ def test_a_node_that_leaves_hands_over_what_its_experts_know_now() -> None:
     virtual_time.run(main)
 
 
+def test_hosts_that_leave_together_do_not_wait_for_each_other() -> None:
+    async def main() -> None:
+        async with keepers() as (_, found):
+            await until(lambda: spread(found))
+            for one in found:
+                one.keeper.drain()
+            await until(lambda: all(one.left.is_set() for one in found))
+            assert spread(found)
+
+    virtual_time.run(main)
+
+
 def test_who_leaves_keeps_no_snapshot_any_more_and_the_host_finds_another_keeper() -> None:
     async def main() -> None:
         async with keepers() as (_, found):

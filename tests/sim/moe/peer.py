@@ -498,7 +498,7 @@ class MoePeer(SimPeer):
             expert.frozen = False
             taken = isinstance(answer, Taken) and answer.taken
             successor = answer.epoch if taken else 0
-            self.feed(HandedOver(self.now_s, uid, generation, taken, successor))
+            self.feed(HandedOver(self.now_s, uid, generation, taken, successor, answer == DRAINING))
             self.disk.see(self)
 
         def snapped(held: Held | None) -> None:
@@ -612,6 +612,9 @@ class MoePeer(SimPeer):
         uid = self._offered(source, offer)
         if uid is None or uid in self._handing:
             reply(REFUSED)
+            return
+        if self.core.draining:
+            reply(DRAINING)
             return
         self._handing[uid] = reply
         self.feed(HandOverOffered(self.now_s, source, offer, uid))
