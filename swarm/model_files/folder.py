@@ -16,6 +16,7 @@ from typing import Any, Final, Literal
 
 from murmura.protocols.errors import DataError, RemoteProtocolError
 from murmura.protocols.run.files import NamedFile, digest_of, list_untrusted
+from murmura.swarm.model_files import recent_hashes
 
 EXPERTS_INDEX: Final = "experts.json"
 ABOUT: Final = "murmura.json"
@@ -301,10 +302,14 @@ def _hashed(path: Path) -> NamedFile:
 @functools.lru_cache(maxsize=1024)
 def _hashed_once(path: Path, *as_it_is: int) -> NamedFile:
     """A node asks several times at its start, and weights take seconds."""
+    found = path.stat()
+    if sha256 := recent_hashes.recall(found):
+        return NamedFile(path.name, found.st_size, sha256)
     digest = hashlib.sha256()
     size = 0
     with path.open("rb") as file:
         while data := file.read(_READ_BYTES):
             digest.update(data)
             size += len(data)
+    recent_hashes.remember(found, digest.hexdigest())
     return NamedFile(path.name, size, digest.hexdigest())
