@@ -7,11 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, cast
 
 import torch
 from torch import Tensor
 
+from murmura.moe.huggingface.grouped_experts import apply_experts
+from murmura.moe.huggingface.model import GatedExpert
 from murmura.moe.huggingface.rows import Result, Rows
 from murmura.protocols.moe.layer_calls import SKIPPED
 from murmura.swarm.hosting.device import precision
@@ -26,7 +28,7 @@ _GRAPH_BYTES: Final = 16 * 1024
 class _Graph:
     x: Tensor
     y: Tensor
-    version: int
+    versions: list[int]
 
 
 class ExpertPass:
@@ -45,7 +47,7 @@ class ExpertPass:
         self._rows = self._slots // self._k
         self._weights = rows.weights.detach().to(device).flatten()[self._slots, None]
         self._x = rows.x.detach().to(device).index_select(0, self._rows)  # (P, C)
-        self._graphs: dict[int, _Graph] = {}
+        self._graph: _Graph | None = None
 
     def kept_bytes(self, hidden: int) -> int:
         """Bound the memory that `forward` keeps, for gated experts of this hidden size."""
@@ -55,49 +57,37 @@ class ExpertPass:
 
     def forward(self, *, keeps: bool) -> Result:
         with torch.set_grad_enabled(keeps):
-            graphs = self._current_graphs()
-        self._graphs = graphs if keeps else {}
-        y = self._by_row(self._joined([graph.y for graph in graphs.values()]).mul_(self._weights))
+            graph = self._take_graph()
+        self._graph = graph if keeps else None
+        y = self._by_row(graph.y.detach() * self._weights)
         require_finite(y)
         return Result(y.cpu())
 
     @torch.enable_grad()
     def backward(self, grad_y: Tensor) -> tuple[Result, dict[int, Sequence[Tensor]]]:
         """Also return the gradients of the parameters of each expert that has rows."""
-        graphs = self._current_graphs()
-        self._graphs = {}
+        graph = self._take_graph()
         grad_y = grad_y.to(self._x.device).index_select(0, self._rows)
-        outputs = [graph.y for graph in graphs.values()]
-        inputs = [graph.x for graph in graphs.values()]
-        inputs += [weight for index in graphs for weight in self.experts[index].weights]
-        weighted = self._by_expert(grad_y * self._weights)
-        gradients = iter(torch.autograd.grad(outputs, inputs, weighted) if graphs else ())
-        grad_x = self._by_row(self._joined([next(gradients) for _ in graphs]))
+        inputs = [graph.x, *(weight for i in self._counts for weight in self.experts[i].weights)]
+        gradients = iter(torch.autograd.grad(graph.y, inputs, grad_y * self._weights))
+        grad_x = self._by_row(next(gradients))
         grad_weights = grad_x.new_zeros(self.row_count * self._k)
-        grad_weights[self._slots] = self._joined(outputs).mul_(grad_y).sum(dim=1)
+        grad_weights[self._slots] = grad_y.mul_(graph.y.detach()).sum(dim=1)
         require_finite(grad_x, grad_weights)
         result = Result(grad_x.cpu(), grad_weights.view(-1, self._k).cpu())
-        return result, {i: [next(gradients) for _ in self.experts[i].weights] for i in graphs}
+        return result, {i: [next(gradients) for _ in self.experts[i].weights] for i in self._counts}
 
-    def _current_graphs(self) -> dict[int, _Graph]:
-        """Recompute an expert that has changed: a spot check expects the gradient of one state."""
-        graphs = {}
-        with precision(self._x.device):
-            for index, rows in zip(self._counts, self._by_expert(self._x), strict=True):
-                expert = self.experts[index]
-                graph = self._graphs.get(index)
-                if graph is None or graph.version != expert.version:
-                    x = rows.detach().requires_grad_()
-                    graph = _Graph(x, expert.module(x).float(), expert.version)
-                graphs[index] = graph
-        return graphs
-
-    def _by_expert(self, values: Tensor) -> Sequence[Tensor]:
-        return values.split_with_sizes(list(self._counts.values()))
-
-    @torch.no_grad()
-    def _joined(self, parts: list[Tensor]) -> Tensor:
-        return torch.cat(parts or [self._x])
+    def _take_graph(self) -> _Graph:
+        """Recompute it if an expert has changed: a spot check expects the gradient of one state."""
+        kept, self._graph = self._graph, None
+        versions = [self.experts[index].version for index in self._counts]
+        if kept is not None and kept.versions == versions:
+            return kept
+        modules = [cast("GatedExpert", self.experts[index].module) for index in self._counts]
+        x = self._x.detach().requires_grad_()
+        with precision(x.device):
+            y = apply_experts(modules, x, list(self._counts.values())) if modules else x
+        return _Graph(x, y.float(), versions)
 
     def _by_row(self, values: Tensor) -> Tensor:
         return values.new_zeros(self.row_count, values.size(1)).index_add_(0, self._rows, values)

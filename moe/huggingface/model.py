@@ -43,6 +43,8 @@ class GatedExpert(nn.Module):
 
     is_expert = True
     """For `optimizer.expert_scale`."""
+    is_plain = True
+    """Clear it when wrapping `forward`, which grouped products bypass."""
     gate_up_proj: Tensor
     down_proj: Tensor
 

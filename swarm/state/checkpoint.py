@@ -236,27 +236,27 @@ def expired(
     Checkpoints at doubling ages are also retained, youngest first, within `older_bytes_max`.
     """
     newest_first = sorted(checkpoints, key=lambda c: c.manifest.order, reverse=True)
-    stay = set(newest_first[:1])
+    stay = set(map(id, newest_first[:1]))  # a moe host would hash hundreds of manifests per write
     by_part: dict[str, list[Checkpoint]] = {}
     for checkpoint in newest_first:
         by_part.setdefault(checkpoint.manifest.part, []).append(checkpoint)
     for part, of_part in by_part.items():
         newest = of_part[:kept]
-        stay.update(newest[:1] if part in needed else ())
+        stay.update(map(id, newest[:1]) if part in needed else ())
         # Version 0 (an untrained part) is a multiple of everything, so it implies no interval.
         interval = max((v & -v for c in newest if (v := c.manifest.version)), default=1)
         recent = newest + [
             next((c for c in of_part if c.manifest.version % (interval << k) == 0), newest[0])
             for k in (1, 2, 3)
         ]
-        stay |= {c for c in recent if now_unix_s - c.manifest.written_unix_s <= age_max_s}
+        stay |= {id(c) for c in recent if now_unix_s - c.manifest.written_unix_s <= age_max_s}
     for checkpoint in _at_doubling_ages(newest_first):
         manifest = checkpoint.manifest
-        if checkpoint not in stay and now_unix_s - manifest.written_unix_s <= age_max_s:
+        if id(checkpoint) not in stay and now_unix_s - manifest.written_unix_s <= age_max_s:
             older_bytes_max -= manifest.byte_count
             if older_bytes_max >= 0:
-                stay.add(checkpoint)
-    return [c for c in newest_first if c not in stay]
+                stay.add(id(checkpoint))
+    return [c for c in newest_first if id(c) not in stay]
 
 
 def _at_doubling_ages(newest_first: list[Checkpoint]) -> list[Checkpoint]:

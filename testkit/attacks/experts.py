@@ -70,6 +70,7 @@ def inject(server: ExpertServer, fault: Fault) -> Callable[[], None]:
 
 def apply(expert: Expert, fault: Fault) -> None:
     module = expert.hosted.module
+    vars(module)["is_plain"] = False
     module.forward = partial(_forward, module.forward, fault)
 
 

@@ -11,6 +11,8 @@ import trio
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
+from murmura.moe.huggingface import expert_pass
+from murmura.moe.huggingface.grouped_experts import apply_experts
 from murmura.moe.huggingface.rows import _CODECS, RowCodec, Rows
 from murmura.moe.recompute import judge
 from murmura.moe.samples import Source
@@ -35,6 +37,16 @@ pytestmark = pytest.mark.trio
 @pytest.fixture(scope="module")
 def run(tmp_path_factory):
     return plain_run(tmp_path_factory.mktemp("run"))
+
+
+def before_experts(monkeypatch, hook):
+    """Call a hook with each expert's row count whenever a host computes a forward pass."""
+
+    def apply(experts, x, counts):
+        hook(counts)
+        return apply_experts(experts, x, counts)
+
+    monkeypatch.setattr(expert_pass, "apply_experts", apply)
 
 
 @pytest.mark.parametrize("rows_max", [1000, 20])
@@ -75,7 +87,7 @@ def test_a_row_goes_once_to_a_host_with_two_of_its_experts(run, activations):
     play(replace(run, table=replace(run.table, activations=activations)), script)
 
 
-def test_a_kept_pass_gives_the_gradients_of_a_recomputed_one(run):
+def test_a_kept_pass_gives_the_gradients_of_a_recomputed_one(run, monkeypatch):
     async def script(team):
         bodies, passes = [], []
 
@@ -85,7 +97,7 @@ def test_a_kept_pass_gives_the_gradients_of_a_recomputed_one(run):
 
         await team.answer_with(1, answer)
         hosted, kept = team.expert(1).hosted, team.hosts[1].kept
-        hosted.module.register_forward_pre_hook(lambda *_: passes.append(1))
+        before_experts(monkeypatch, passes.append)
         rows = team.rows(1, 2)
         for meanwhile, tensors, pass_count in (
             (lambda: None, [4, 2], 1),
@@ -189,17 +201,18 @@ def test_a_leaving_or_diverged_trainer_does_not_wait_for_a_missing_expert(run):
     play(run, script)
 
 
-def test_a_trainer_takes_smaller_microbatches_if_its_own_experts_run_out_of_memory(run):
+def test_a_trainer_takes_smaller_microbatches_if_its_own_experts_run_out_of_memory(
+    run, monkeypatch
+):
     refused = []
 
-    def allocate(module, inputs):
-        if len(inputs[0]) > run.model.context:
-            refused.append(module)
+    def allocate(counts):
+        if max(counts) > run.model.context:
+            refused.append(counts)
             raise torch.OutOfMemoryError
 
     async def script(team):
-        for expert in team.experts.values():
-            expert.hosted.module.register_forward_pre_hook(allocate)
+        before_experts(monkeypatch, allocate)
         return (await in_thread(team.train_step))[0]
 
     assert math.isfinite(play(run, script, owners=(0, 0, 0, 0)))
