@@ -8,6 +8,7 @@ network     the layer's client: finds experts and calls their hosts in parallel,
 bridge      calls into the event loop from other threads
 search      looks up and announces prefixes in the DHT
 placing     snapshots, adoption and handoff: the I/O shell of protocols.moe.placement
+released    drops the backup of an expert that was handed over
 spot_check  finds faulty hosts: samples and probes -> recompute -> accusing
 model       a byte transformer whose feed-forward layers are remote mixtures
 huggingface a `transformers` mixture with remote experts, which keeps its own router

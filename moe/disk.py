@@ -179,6 +179,11 @@ Writable: TypeAlias = Mapping[ExpertUID, tuple[Part, ComputeThread]]
 """The parts to persist, each with the thread that copies it."""
 
 
+async def wait_for_other_disks() -> None:
+    """Wait until a released expert's new holders are likely to have saved it."""
+    await trio.sleep(_FORGET_S)
+
+
 def _is_urgent(uid: ExpertUID, part: Part, core: Placement) -> bool:
     """Tell whether the run would wait for this state after a crash, and no newer one is coming."""
     if uid in core.own:

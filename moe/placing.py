@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, assert_never
 
 import trio
@@ -19,6 +20,7 @@ from murmura.moe.disk import ExpertDisk, find_part, part_kept, part_of, snapshot
 from murmura.moe.losses import Losses
 from murmura.moe.peer import ExpertPeer
 from murmura.moe.probes import ExpertProbe, Prober
+from murmura.moe.released import drop_once_backed_up
 from murmura.moe.replicating import ReplicaPlacing
 from murmura.moe.rpcs import ACCUSE, PLACEMENT
 from murmura.moe.samples import Source
@@ -361,6 +363,9 @@ class ExpertPlacing:
                 self._peer.server.remove(uid)
                 superseded = reason == "superseded"
                 self.snapshots.gave_up(uid, keep=superseded)
+                if not superseded:
+                    ask = partial(self.ask, message=SnapshotWanted(str(uid)), deadline_s=_ASK_S)
+                    self._start(drop_once_backed_up, uid, self.core, self.snapshots, ask)
                 if expert is not None and superseded and expert.hosted.version:
                     self.snapshots.superseded(expert)
                     self._start(self._note_superseded, expert, self._backed_up.get(uid, 0))

@@ -126,6 +126,12 @@ class ExpertSnapshots:
             self._kept[uid] = held.snapshot
             self.stored_s[uid] = trio.current_time()
 
+    def drop(self, uid: ExpertUID) -> None:
+        """Forget our backup of an expert."""
+        self._store.drop(uid)
+        del self._kept[uid], self.stored_s[uid]
+        self.fallbacks.pop(uid, None)
+
     def held(self, uid: ExpertUID) -> Held | None:
         """Return our backup of an expert."""
         offer = self._store.offers.get(uid)

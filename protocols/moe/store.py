@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Literal, TypeAlias
 
+from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.messages import SnapshotOffer
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.moe.view import HostRecord
@@ -13,6 +14,12 @@ Verdict: TypeAlias = Literal["fetch", "kept", "old", "overtaken"]
 """`fetch`: it is wanted. `kept`: it is stored. `old`: a newer one is stored. `overtaken`: the DHT
 lists another host, or does not list this one yet.
 """
+
+
+def supersedes(offer: SnapshotOffer, released: SnapshotOffer, host: PeerID | None) -> bool:
+    """Tell whether a backup is from the present `host`, and has all steps of an earlier host's."""
+    is_further = offer.epoch > released.epoch and offer.version >= released.version
+    return is_further and (offer.uid, offer.host) == (released.uid, host)
 
 
 class Store:
@@ -61,6 +68,9 @@ class Store:
             return False
         self._offers[uid] = offer
         return True
+
+    def drop(self, uid: ExpertUID) -> None:
+        del self._offers[uid]
 
     def roll_back(self, uid: ExpertUID, offer: SnapshotOffer) -> None:
         """Return to an earlier snapshot, because the stored one is from a faulty host."""

@@ -15,6 +15,7 @@ from murmura.moe import disk
 from murmura.moe.disk import HOSTS
 from murmura.protocols.moe import returning
 from murmura.protocols.moe.generation import changes
+from murmura.protocols.moe.store import Store
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.swarm.state.checkpoint import FOLDER
 from testkit import virtual_time
@@ -224,6 +225,29 @@ def test_what_was_handed_over_is_left_to_who_has_it_though_he_comes_back_later(
         async with keepers(folder=tmp_path, back=[leaving]) as (_, found):
             await trio.sleep(1.0)
             assert not found[0].hosted & given
+
+    virtual_time.run(main)
+
+
+@pytest.mark.slow
+def test_an_expert_that_was_handed_over_stays_while_no_keeper_has_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(disk, "_FORGET_S", 0.5)
+
+    async def main() -> None:
+        async with keepers() as (_, found):
+            await until(lambda: spread(found))
+            leaving = max(found, key=lambda one: len(one.hosted))
+            gone = leaving.hosted
+            await until(lambda: sum(len(one.keeper.kept) for one in found) == len(UIDS))
+            with monkeypatch.context() as patch:
+                patch.setattr(Store, "judge", lambda *_: "old")
+                leaving.keeper.drain()
+                await leaving.left.wait()
+                await trio.sleep(3.0)
+                assert gone <= leaving.keeper.kept.keys()
+            await until(lambda: gone.isdisjoint(leaving.keeper.kept))
 
     virtual_time.run(main)
 
