@@ -5,10 +5,11 @@ from __future__ import annotations
 import itertools
 import math
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import torch
 
@@ -23,6 +24,9 @@ from murmura.swarm.model_files.extra import quietly
 
 if TYPE_CHECKING:
     from murmura.swarm.huggingface.text_model import TokenTextModel
+
+Replies: TypeAlias = Sequence[str | None]
+"""None stands for an answer that a deadline has cut off."""
 
 BATCH_ROWS: Final = 16
 _ROW_TOKENS: Final = 512
@@ -72,6 +76,20 @@ def ask_together(
     model: TokenTextModel, questions: Sequence[Question], deadline_s: float = math.inf
 ) -> list[str] | None:
     """Answer one batch. Return None if that cannot end by a deadline in `time.monotonic`."""
+    return complete(reply_together(model, questions, deadline_s))
+
+
+def complete(replies: Replies | None) -> list[str] | None:
+    """Return the answers if all have ended."""
+    if replies is None or None in replies:
+        return None
+    return [reply for reply in replies if reply is not None]
+
+
+def reply_together(
+    model: TokenTextModel, questions: Sequence[Question], deadline_s: float
+) -> Replies:
+    """Answer one batch until a deadline. Stop early if even the shortest answer would miss it."""
     from transformers import GenerationConfig, LogitsProcessorList, StoppingCriteriaList
 
     network: Any = model.module.network
@@ -81,8 +99,7 @@ def ask_together(
     width = max(len(question.prompt) for question in questions)
     limits = [_room(question, model.context) for question in questions]
     if width + max(limits) > model.context and len(questions) > 1:  # padding takes positions too
-        answers = [ask_together(model, [question], deadline_s) for question in questions]
-        return None if None in answers else [found[0] for found in answers if found]
+        return _reply_in_halves(model, questions, deadline_s)
     # Repetition penalties see the padding, so it repeats a token that the prompt has anyway.
     rows = [[*[q.prompt[0]] * (width - len(q.prompt)), *q.prompt] for q in questions]
     mask = [[0] * (width - len(q.prompt)) + [1] * len(q.prompt) for q in questions]
@@ -95,7 +112,7 @@ def ask_together(
         eos_token_id=sorted(stops) or None,
         pad_token_id=min(stops, default=0),
     )
-    pace = Pace(max(question.expected_tokens for question in questions), deadline_s)
+    pace = Pace(_fewest_tokens(questions), deadline_s)
     with torch.no_grad(), precision(device), quietly():
         output = network.generate(
             torch.tensor(rows, device=device),
@@ -104,13 +121,44 @@ def ask_together(
             logits_processor=LogitsProcessorList(model.processors),
             stopping_criteria=StoppingCriteriaList([lambda *_, **__: pace.advance()]),
         )
-    if pace.is_late:
-        return None
     codec = with_markers(language_model.codec)
     return [
         reply_text(codec, itertools.takewhile(lambda t: t not in stops, row[:limit]))
+        if not pace.is_late or len(row) >= limit or any(token in stops for token in row)
+        else None
         for row, limit in zip(output[:, width:].tolist(), limits, strict=True)
     ]
+
+
+def _reply_in_halves(
+    model: TokenTextModel, questions: Sequence[Question], deadline_s: float
+) -> Replies:
+    middle = len(questions) // 2
+    first = reply_together(model, questions[:middle], deadline_s)
+    if None in first:
+        return [*first, *[None] * (len(questions) - middle)]
+    return [*first, *reply_together(model, questions[middle:], deadline_s)]
+
+
+def reply_concurrently(
+    model: LanguageModel,
+    questions: Sequence[Question],
+    deadline_s: float,
+    run_all: Callable[[Sequence[Callable[[], None]]], None],
+) -> Replies:
+    """Like `reply_together`, with a session for each question. `run_all` advances them by a token."""
+    model = replace(model, codec=with_markers(model.codec))
+    pace = Pace(_fewest_tokens(questions), deadline_s)
+
+    def extend(completion: Completion) -> None:
+        texts[completion] += next(completion)
+
+    with ExitStack() as stack:
+        texts = {stack.enter_context(closing(_greedy(model, q))): "" for q in questions}
+        while not pace.is_late and (unfinished := [c for c in texts if not c.finish_reason]):
+            run_all([partial(extend, completion) for completion in unfinished])
+            pace.advance()
+    return [text if completion.finish_reason else None for completion, text in texts.items()]
 
 
 def ask_in_turn(
@@ -122,15 +170,22 @@ def ask_in_turn(
     answers = []
     for question in questions:
         text = ""
-        limit = _room(question, model.context)
-        completion = Completion(model, question.prompt, Sampling(temperature=0), max_tokens=limit)
-        with closing(completion):
+        with closing(_greedy(model, question)) as completion:
             for piece in completion:
                 text += piece
                 if pace.advance():
                     return None
         answers.append(text)
     return answers
+
+
+def _greedy(model: LanguageModel, question: Question) -> Completion:
+    limit = _room(question, model.context)
+    return Completion(model, question.prompt, Sampling(temperature=0), max_tokens=limit)
+
+
+def _fewest_tokens(questions: Sequence[Question]) -> int:
+    return min(question.expected_tokens for question in questions)
 
 
 def _length(question: Question) -> int:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from murmura.protocols.answers import GeneralScore
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.chat import ChatFormat
+from murmura.swarm.answers.asking import complete
 from murmura.swarm.answers.matching import final_part
 from murmura.swarm.answers.questions import Question
 from murmura.swarm.answers.sampled import Ask, next_count
@@ -111,7 +112,8 @@ def sampled_general(
     count = first_rows
     while count > 0 and (chosen := questions[len(known) :][: min(count, rows)]):
         began_s = time.monotonic()
-        if not ((old := before(chosen, limit_s)) and (new := after(chosen, limit_s))):
+        old = complete(before(chosen, limit_s))
+        if not (old and (new := complete(after(chosen, limit_s)))):
             break
         known += zip(map(is_known, chosen, old), map(is_known, chosen, new), strict=True)
         if len(known) >= rows and not general_score(known).known_before:  # nothing to lose

@@ -160,6 +160,16 @@ def check_cached(folder: Path) -> None:
         raise DataError(f"{problem}: their logits differ from the whole model's")
 
 
+@functools.lru_cache(maxsize=8)
+@offline()
+def decodes_together(folder: Path) -> bool:
+    """Tell whether `DecoderCache.feed_together` is right for the stages of a tiny copy."""
+    try:
+        return _joint_difference(_tiny(open_config(folder, tied=False))) <= _TOLERANCE
+    except Exception:  # noqa: BLE001 - as in `check_cut`
+        return False
+
+
 def _tiny(config: PreTrainedConfig) -> PreTrainedConfig:
     tiny = tiny_config(config, layers=max(_STAGES, config.num_hidden_layers))
     if (count := count_parameters(tiny)) > _PARAMETERS_MAX:
@@ -192,6 +202,22 @@ def _cached_difference(config: PreTrainedConfig) -> float:
             x = cache.feed(stage, x)
     wanted = whole(tokens)[:, -1]
     return float((x[:, -1] - wanted).abs().max() / wanted.abs().max())
+
+
+@torch.no_grad()
+def _joint_difference(config: PreTrainedConfig) -> float:
+    whole, stages, tokens = _trial(config)
+    rows = tokens[:1], tokens[1:, : _TINY_TOKENS // 2]
+    prompts = [row[:, :-1] for row in rows]
+    x = torch.cat([row[:, -1:] for row in rows])
+    for stage in stages:
+        caches = [DecoderCache(stage) for _ in rows]
+        if not caches[0].is_plain:
+            return float("nan")
+        prompts = [cache.feed(stage, each) for cache, each in zip(caches, prompts, strict=True)]
+        x = DecoderCache.feed_together(stage, caches, x)
+    wanted = torch.cat([whole(row)[:, -1:] for row in rows])
+    return float((x - wanted).abs().max() / wanted.abs().max())
 
 
 def _difference(config: PreTrainedConfig) -> float:

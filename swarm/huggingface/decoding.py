@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import inspect
+from collections.abc import Sequence
 from functools import cached_property
 from itertools import chain
 from typing import Any, Final, cast
 
 import torch
+import torch.nn.functional as F
 from torch import Tensor
 from torch.utils._pytree import tree_leaves
 
@@ -90,6 +92,39 @@ class DecoderCache:
         """Like `feed`, which from now on returns the logits after every token."""
         self._options.pop("logits_to_keep", None)
         return self.feed(stage, x)
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether every layer has the keys and values of all tokens, and nothing else."""
+        from transformers.cache_utils import DynamicLayer
+
+        return all(type(layer) is DynamicLayer for layer in self._layers)
+
+    @classmethod
+    def feed_together(cls, stage: CausalLm, caches: Sequence[DecoderCache], x: Tensor) -> Tensor:
+        """Feed a token (B, 1, ...) to each of B plain caches, through a padded copy of them."""
+        joint = cls(stage)
+        layers: list[Any] = list(zip(joint._layers, *(c._layers for c in caches), strict=True))
+        lengths = [layer.get_seq_length() for layer in layers[0][1:]]
+        width = max(lengths)
+        for layer, *rows in layers:
+            layer.update(
+                _padded([row.keys for row in rows], width),
+                _padded([row.values for row in rows], width),
+            )
+        positions = torch.tensor(lengths, device=x.device)[:, None]
+        mask = torch.arange(width + 1, device=x.device) >= width - positions
+        joint._options |= {"position_ids": positions, "attention_mask": mask.long()}
+        y = joint.feed(stage, x)
+        for layer, *rows in layers:
+            for row, keys, values in zip(rows, layer.keys, layer.values, strict=True):
+                row.update(keys[None, :, -1:], values[None, :, -1:])
+        return y
+
+
+def _padded(states: Sequence[Tensor], width: int) -> Tensor:
+    """Join states (1, heads, tokens, size), with zeros before the shorter ones."""
+    return torch.cat([F.pad(state, (0, 0, width - state.size(2), 0)) for state in states])
 
 
 def cached_context(config: Any) -> int:

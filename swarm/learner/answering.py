@@ -15,7 +15,7 @@ from torch import Tensor
 from murmura.protocols.answers import Answers, GeneralScore, with_general
 from murmura.protocols.run import RunSpec
 from murmura.swarm.answers import general
-from murmura.swarm.answers.asking import BATCH_ROWS, ask_together
+from murmura.swarm.answers.asking import BATCH_ROWS, ask_together, reply_together
 from murmura.swarm.answers.questions import Question
 from murmura.swarm.answers.sampled import deadline_after, sampled_answers
 from murmura.swarm.data.corpus.split import Corpus
@@ -49,7 +49,7 @@ def score_answers(
                 corpus,
                 model.tokenizer,
                 chat,
-                partial(ask_together, model),
+                partial(reply_together, model),
                 step=run.training.steps,
                 deadline_s=deadline_s,
             )

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 import torch
 import torch.nn.functional as F
@@ -27,6 +27,8 @@ from murmura.swarm.kinds.models.base import Cache
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.tensors.wire import from_wire, to_wire
 
+Fed: TypeAlias = tuple[Cache, tuple[WireTensor, ...]]
+
 _CODECS: Final[dict[str, Codec]] = {"bfloat16": CODECS["bfloat16"], "int8": Int8(BLOCK)}
 _DEVICE_SHARE: Final = 0.125
 """Fraction of a GPU's free memory. A larger copy of the parameters stays on the host."""
@@ -36,6 +38,15 @@ _DEVICE_SHARE: Final = 0.125
 class CacheSize:
     context: int
     token_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class NextToken:
+    """A call that extends a session's cache by one token."""
+
+    cache: Cache
+    call: FeedCall
+    sent: Sequence[WireTensor]
 
 
 class Decoder:
@@ -50,6 +61,7 @@ class Decoder:
         """The parameters of the pretrained model, while sessions use them."""
         self._kind = model_kind(model)
         self._shapes = shapes
+        self._is_last = stage + 1 == shapes.stages
         self._folder = folder
         # Inference mode is faster, but bypasses the blockwise products of compact frozen weights.
         self._no_grad = torch.no_grad if model.lora else torch.inference_mode
@@ -69,7 +81,7 @@ class Decoder:
         call: FeedCall,
         sent: Sequence[WireTensor],
         discard: int = 0,
-    ) -> tuple[Cache, tuple[WireTensor, ...]]:
+    ) -> Fed:
         """Return the extended cache and the stage's output. Raises RefusedError, NonFiniteError."""
         cache = cache or self._kind.open_cache(hosted.module)
         if call.revision and not cache.can_rewind:
@@ -78,16 +90,23 @@ class Decoder:
             if call.revision:
                 cache.rewind(discard)
             x = self._decode(call, sent).to(hosted.device)
-            if self.stage + 1 < self._shapes.stages:
-                y = cache.feed(hosted.module, x).to("cpu", hosted.flat.dtype)
-                require_finite(y)
-                codec = _CODECS.get(call.reply_as)
-                return cache, codec.encode(y.reshape(-1).float()) if codec else (to_wire(y),)
-            feed = cache.feed_each if call.targets or call.drafts else cache.feed
-            logits = feed(hosted.module, x)[0]
-            if call.targets:
-                return cache, (_losses(logits, call.targets),)
-            return cache, _likeliest(logits[-1 - call.drafts :].to("cpu", torch.float32))
+            feed = (
+                cache.feed_each if self._is_last and (call.targets or call.drafts) else cache.feed
+            )
+            return cache, self._encode(hosted, call, feed(hosted.module, x))
+
+    def feed_together(
+        self, hosted: HostedModule, tokens: Sequence[NextToken], *, bytes_max: int
+    ) -> list[Fed]:
+        """Like `feed` for sessions with the same weights. A batch may copy `bytes_max` of caches."""
+        caches = [token.cache for token in tokens]
+        if len(caches) == 1 or len(caches) * max(cache.nbytes for cache in caches) > bytes_max:
+            return [self.feed(hosted, token.cache, token.call, token.sent) for token in tokens]
+        weights = tokens[0].call.weights
+        with self._parameters(hosted, weights), self._no_grad(), precision(hosted.device):
+            xs = [self._decode(token.call, token.sent).to(hosted.device) for token in tokens]
+            pairs = zip(tokens, self._kind.feed_together(hosted.module, caches, xs), strict=True)
+            return [(token.cache, self._encode(hosted, token.call, y)) for token, y in pairs]
 
     def keep(self, hosted: HostedModule) -> None:
         """Copy the trained parameters before a step changes them."""
@@ -101,6 +120,16 @@ class Decoder:
             return from_wire(sent[0])
         values = _CODECS[call.sent_as].decode(sent, call.count * self._shapes.width)
         return values.view(1, call.count, -1).to(getattr(torch, self._shapes.dtype))
+
+    def _encode(self, hosted: HostedModule, call: FeedCall, y: Tensor) -> tuple[WireTensor, ...]:
+        if not self._is_last:
+            y = y.to("cpu", hosted.flat.dtype)
+            require_finite(y)
+            codec = _CODECS.get(call.reply_as)
+            return codec.encode(y.reshape(-1).float()) if codec else (to_wire(y),)
+        if call.targets:
+            return (_losses(y[0], call.targets),)
+        return _likeliest(y[0, -1 - call.drafts :].to("cpu", torch.float32))
 
     def _copy(self, hosted: HostedModule) -> Tensor:
         flat = hosted.flat.detach()

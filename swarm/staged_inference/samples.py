@@ -19,7 +19,6 @@ from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.staged_inference.route import GenerationError
 from murmura.swarm.answers import general
-from murmura.swarm.answers.asking import ask_in_turn
 from murmura.swarm.answers.sampled import deadline_after, sampled_answers
 from murmura.swarm.data.corpus.split import as_corpus
 from murmura.swarm.data.sequences import RunText
@@ -30,6 +29,7 @@ from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.learner.preview import chat_format_of, prompt_of
 from murmura.swarm.learner.sample import write_sample
 from murmura.swarm.planning.watching import SAMPLE_SHARE
+from murmura.swarm.staged_inference.asking import ROWS, ask_stages
 from murmura.swarm.staged_inference.client import GenerationClient
 
 log = logging.getLogger(__name__)
@@ -37,7 +37,6 @@ log = logging.getLogger(__name__)
 _SECONDS_MAX: Final = 30.0
 """Longer than in other modes, because each token waits for training calls."""
 _POLL_S: Final = 0.25
-_GENERAL_ROWS: Final = 3
 _RETRIES_S: Final = (2.0, 10.0, 60.0)
 _SCORE_RETRIES_S: Final = (2.0, 10.0)
 """Fewer, because the run finishes only after them."""
@@ -122,9 +121,10 @@ async def score_answers(
             as_corpus(text),
             tokenizer,
             chat,
-            partial(ask_in_turn, model),
+            partial(ask_stages, model),
             step=run.training.steps,
             deadline_s=deadline_after(training_s),
+            batch_rows=ROWS,
         )
         return answers, time.monotonic() - began_s
 
@@ -134,9 +134,9 @@ async def score_answers(
         untuned = replace(model, open_session=partial(session, untuned=True))
         return general.sampled_general(
             general.general_questions(tokenizer, chat, model.context),
-            before=partial(ask_in_turn, untuned),
-            after=partial(ask_in_turn, model),
-            rows=_GENERAL_ROWS,
+            before=partial(ask_stages, untuned),
+            after=partial(ask_stages, model),
+            rows=ROWS,
             first_rows=1,
             seconds=seconds,
         )

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+import outcome
 import trio
 
 from murmura.protocols.errors import RemoteProtocolError
@@ -24,7 +25,7 @@ from murmura.swarm.hosting.errors import BusyError, ClosedError, NonFiniteError
 from murmura.swarm.hosting.memory import is_device_full
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.kinds.models.base import Cache
-from murmura.swarm.staged_inference.decoder import CacheSize, Decoder
+from murmura.swarm.staged_inference.decoder import CacheSize, Decoder, Fed, NextToken
 from murmura.swarm.staged_inference.rpcs import GENERATE
 from murmura.swarm.staged_inference.tensors import check_untrusted
 
@@ -202,14 +203,30 @@ class GenerationServer:
         cache = None
         try:
             self._reserve(served)
-            cache, output = await run(
-                served.decoder.feed, hosted, session.cache, call, tensors, session.discarded
-            )
+            if session.cache and call.count == 1 and not (call.urgent or call.revision):
+                token = NextToken(session.cache, call, tensors)
+                cache, output = await self._feed_in_batch(served.decoder, hosted, peer, token)
+            else:
+                cache, output = await run(
+                    served.decoder.feed, hosted, session.cache, call, tensors, session.discarded
+                )
         finally:
             sessions.finish(trio.current_time(), session, cache)
             self._reserve(served)
         self._tokens += call.count
         return output
+
+    async def _feed_in_batch(
+        self, decoder: Decoder, hosted: HostedModule, peer: PeerID, token: NextToken
+    ) -> Fed:
+        """A batch fails as a whole, so it has the sessions of only one peer."""
+
+        def feed(tokens: Sequence[NextToken]) -> list[outcome.Value[Fed]]:
+            found = decoder.feed_together(hosted, tokens, bytes_max=self._cache_bytes // 2)
+            return [outcome.Value(each) for each in found]
+
+        key = decoder, peer, token.call.weights
+        return await self._compute.run_joined(feed, token, key=key, size=0)
 
 
 def _prune(served: _Served) -> None:

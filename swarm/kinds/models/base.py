@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Protocol, TypeAlias, TypeVar
@@ -153,6 +153,12 @@ class ModelKind(Generic[SpecT]):
     def open_cache(self, stage: nn.Module) -> Cache:
         """Return an empty KV cache for a stage."""
         raise DataError(f"a model of kind {self.spec.kind!r} has no KV cache")
+
+    def feed_together(
+        self, stage: nn.Module, caches: Sequence[Cache], xs: Sequence[Tensor]
+    ) -> Sequence[Tensor]:
+        """Feed one token to each of several caches that are not empty, in one batch if possible."""
+        return [cache.feed(stage, x) for cache, x in zip(caches, xs, strict=True)]
 
     def fill_untuned(self, stage: nn.Module, parameters: Mapping[str, Tensor]) -> None:
         """Set a copy of a stage's trained parameters to values that give the pretrained model."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -129,6 +129,20 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
 
         check_cached(self._folder)
         return DecoderCache(cast("CausalLm", stage))
+
+    def feed_together(
+        self, stage: nn.Module, caches: Sequence[Cache], xs: Sequence[Tensor]
+    ) -> Sequence[Tensor]:
+        import torch
+
+        from murmura.swarm.huggingface.cutting import decodes_together
+        from murmura.swarm.huggingface.decoding import DecoderCache
+
+        plain = [cache for cache in caches if isinstance(cache, DecoderCache) and cache.is_plain]
+        if len(plain) < len(caches) or not decodes_together(self._folder):
+            return super().feed_together(stage, caches, xs)
+        y = DecoderCache.feed_together(cast("CausalLm", stage), plain, torch.cat(list(xs)))
+        return torch.split(y, 1)
 
     def fill_untuned(self, stage: nn.Module, parameters: Mapping[str, Tensor]) -> None:
         from murmura.swarm.hosting.spool import copy_into

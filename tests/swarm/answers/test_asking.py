@@ -2,13 +2,18 @@
 
 import itertools
 import math
+import threading
+from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 import torch
+import trio
 
 from murmura.protocols.answers import Score
+from murmura.protocols.staged_inference.route import GenerationError
 from murmura.swarm.answers import asking, sampled
 from murmura.swarm.answers.asking import ask_in_turn, ask_together, batches_of
 from murmura.swarm.answers.questions import Question, conversations, questions_in, reply_text
@@ -17,6 +22,7 @@ from murmura.swarm.huggingface.network import build_whole
 from murmura.swarm.huggingface.text_model import writer_of
 from murmura.swarm.inference.replies import with_markers
 from murmura.swarm.kinds.opening import open_text
+from murmura.swarm.staged_inference.asking import ask_stages
 from murmura.swarm.tokenizers.loading import load_tokenizer
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.huggingface.folders import make_folder, transformers
@@ -90,6 +96,25 @@ def test_a_batch_answers_as_transformers_does_row_by_row(tmp_path, penalty):
     assert ask_in_turn(model.language_model(), questions, math.inf) == expected
     assert ask_together(model, questions, deadline_s=0.0) is None
     assert ask_in_turn(model.language_model(), questions, 0.0) is None
+    staged = partial(trio.run, trio.to_thread.run_sync, ask_stages, model.language_model())
+    assert staged(questions, math.inf) == expected
+    for ask in staged, partial(asking.reply_together, model):
+        with mock.patch.object(asking, "time", monotonic=partial(next, itertools.count(1))):
+            assert ask(questions, 6.5) == [*expected[:2], None], "the seventh token is the last"
+
+
+def test_stages_without_room_for_all_rows_answer_in_turn(tmp_path):
+    model = opened(tmp_path, faq(3))[1].language_model()
+    room = threading.Lock()
+
+    def open_session():
+        if not room.acquire(blocking=False):
+            raise GenerationError("no room", busy=True)
+        logits = torch.arange(float(model.vocabulary))
+        return SimpleNamespace(step=0, feed=lambda tokens: logits, close=room.release)
+
+    arguments = replace(model, open_session=open_session), [Question([5], "", 3, 0)] * 3, math.inf
+    assert trio.run(trio.to_thread.run_sync, ask_stages, *arguments) == ask_in_turn(*arguments)
 
 
 def test_long_rows_get_smaller_batches():
@@ -123,6 +148,21 @@ def test_the_sample_takes_at_most_three_percent_and_covers_both_splits(score):
     assert 6 <= seconds <= 9
     assert answers.taught.right == answers.taught.asked >= 3
     assert (answers.held_out.right, answers.held_out.asked >= 3) == (0, True)
+
+
+def test_one_batch_of_long_answers_is_mostly_held_out_and_outlasts_an_endless_one(tmp_path):
+    rows = [{"question": f"{n}?", "answer": f"{'and so on ' * 18}{n}"} for n in range(60)]
+    corpus, model = opened(tmp_path, rows)
+    taught = set(corpus.training["start"])
+
+    def ask(questions, deadline_s):
+        return [None if question.start in taught else question.expected for question in questions]
+
+    answers = sampled.sampled_answers(
+        corpus, model.tokenizer, model.chat, ask, step=7, deadline_s=math.inf, batch_rows=4
+    )
+    assert (answers.held_out.asked, answers.held_out.right) == (3, 3)
+    assert (answers.taught.asked, answers.taught.undecided) == (1, 1)
 
 
 def test_without_time_for_a_row_there_is_no_score(score):

@@ -47,7 +47,7 @@ def test_adapters_on_a_compact_base(tmp_path, bits):
     model, _ = describe(write_family("smollm2", tmp_path, hidden_size=64), tied=False)
     lora = LoraSpec(rank=2, alpha=4.0, targets=("q_proj", "v_proj"))
     model = dataclasses.replace(model, lora=lora, base_bits=bits)
-    check(model, build_stage(model, 1, 0, 0)(TOKENS))
+    assert check(model, build_stage(model, 1, 0, 0)(TOKENS)) == {2}, "sessions are batched"
 
 
 @pytest.mark.parametrize("kind", ARCHITECTURES)

@@ -5,6 +5,7 @@ import functools
 import math
 import random
 from contextlib import asynccontextmanager
+from unittest import mock
 
 import pytest
 import torch
@@ -25,6 +26,7 @@ from murmura.protocols.staged_inference.calls import (
 from murmura.protocols.staged_inference.route import GenerationError
 from murmura.swarm.calls import Answer, Caller, CallError
 from murmura.swarm.data.legacy.sampler import TokenStream
+from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.pipeline.generation import Generation
 from murmura.swarm.pipeline.services import wire_of
@@ -295,3 +297,17 @@ async def test_wrong_drafts_are_taken_back_also_after_a_failure():
         torch.testing.assert_close(found.rows(256), whole[0, -4:].float())
         with pytest.raises(GenerationError, match="only the drafts"):
             await client.verify(session, [1], drafts=0, discard=4)
+
+
+@in_virtual_time
+async def test_the_next_tokens_of_one_member_may_share_a_batch():
+    async with generating((0, 1), (1 << 20,) * 2) as (_, client):
+        with mock.patch.object(
+            ComputeThread, "run_joined", autospec=True, side_effect=ComputeThread.run_joined
+        ) as joined:
+            for session in client.open(), client.open():
+                await client.feed(session, TEXT[:3])
+                await client.feed(session, TEXT[3:4])
+        keys = [call.kwargs["key"] for call in joined.call_args_list]
+        assert len(keys) == 4
+        assert keys[:2] == keys[2:]
