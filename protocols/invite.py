@@ -8,6 +8,7 @@ copying errors, but is not a signature. An invite to a private run contains its 
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import Final
 
@@ -24,6 +25,10 @@ from murmura.protocols.reply_code import PREFIX as REPLY_PREFIX
 from murmura.protocols.schema import SchemaError, decode, encode
 
 PREFIX: Final = "murmura1"
+_INVITE: Final = re.compile(
+    rf"{PREFIX}[0-9A-Za-z]{{24}}(?:\w|(?:\s|\\[rn])+(?=[0-9A-Za-z]{{24}}))*"
+)
+"""Also matches one that is truncated, mistyped or wrapped."""
 ADDRESSES_MAX: Final = 8
 """One is enough to join. Eight tolerate losing most of them, and still fit in a chat message."""
 RUN_KEY_BYTES: Final = 32
@@ -68,6 +73,16 @@ class Invite:
     def __repr__(self) -> str:
         """Leave the key out: reprs end up in logs."""
         return f"Invite(run={self.run.short}, addresses={len(self.addresses)}, secret={self.is_secret})"
+
+
+def is_invite(text: str) -> bool:
+    """Tell whether an argument is meant as an invite, rather than as a path or a name."""
+    return _INVITE.match(compacted(text)) is not None
+
+
+def without_invites(message: str) -> str:
+    """People paste error messages in public, and an invite may contain a run's key."""
+    return _INVITE.sub("INVITE", message)
 
 
 def invite_from_text(text: str) -> Invite:

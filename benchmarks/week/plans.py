@@ -41,6 +41,8 @@ class Plan:
     two_devices: str = ""
     """The member that runs a node on each of two devices."""
     has_questions: bool = False
+    uses_join: bool = False
+    """The second member types `murmura join` instead of `murmura run`."""
 
 
 def plan_of(seed: int) -> Plan:
@@ -64,4 +66,13 @@ def plan_of(seed: int) -> Plan:
         _TWO_DEVICES[turn % len(_TWO_DEVICES)] if info_of(MODES[mode]).node_per_device else ""
     )
     has_questions = MODES[mode] == "pipeline" and turn % 5 in (2, 3)
-    return Plan(kind, setup, in_training, (pair(),), progress, two_devices, has_questions)
+    return Plan(
+        kind,
+        setup,
+        in_training,
+        (pair(),),
+        progress,
+        two_devices,
+        has_questions,
+        uses_join=turn % 3 == 1,
+    )

@@ -69,6 +69,8 @@ class _Week:
     async def _follow_plan(self) -> None:
         plan = self._plan
         group = self._group
+        if plan.uses_join:
+            group.members[1].verb = "join"
         await group.start()
         for _ in group.run.kind.speeds[len(group.members) :]:
             await trio.sleep(_LATE_S)

@@ -59,3 +59,7 @@ class DataMismatchError(DataError):
         self.where = where
         self.expected = expected
         self.found = found
+
+
+class NeedsModelError(DataError):
+    """The built-in model cannot learn conversations."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import logging
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -87,6 +87,8 @@ class Internet:
         process = CURRENT.get()
         assert process is not None
         me = signer.peer_id
+        if (earlier := self.hosts.get(me)) and earlier.process is process:  # after a preview
+            earlier.resources.close()
         async with trio.open_nursery() as nursery:
             self.network.join(me)
             host = self.hosts[me] = _Host(self, me, process, nursery)
@@ -94,7 +96,8 @@ class Internet:
             self.dht.directories.append(directory)
             self._names[me] = process.name
             self.update_links()
-            process.resources.callback(self._disconnect, host, directory)
+            host.resources.callback(self._disconnect, host, directory)
+            process.resources.callback(host.resources.close)
             await host.serve(STOP, _accept_circuit)
             if me != self.relay:
                 nursery.start_soon(host.keep_discovering)
@@ -128,6 +131,7 @@ class _Host(MemoryHost):
     ) -> None:
         super().__init__(internet.network, me)
         self.process = process
+        self.resources = ExitStack()
         self._internet = internet
         self._nursery = nursery
         self._connections = internet.network.presence(me).connections

@@ -59,6 +59,8 @@ class Node:
         """The arguments of its last `murmura run`."""
         self.daemon: Process | None = None
         """The present process, or the last one. A restart replaces it."""
+        self.verb = "run"
+        """The command that `start` types: `run`, `train`, or `join` for a `line` with --join."""
         self.is_running = False
         self.participation: Participation | None = None
         """The assembled node, while it runs."""
@@ -124,12 +126,11 @@ class Node:
     # --- what its operator does ---
 
     def start(self, line: str | None = None) -> None:
-        """Start `murmura run` with these arguments, or with the last ones."""
+        """Start the daemon with these arguments, or with the last ones."""
         assert not self.is_running, f"{self} is running"
         self.line = self.line if line is None else line
         self.is_running = True
-        words = self._words(f"run {self.line} --name {self.name} --nice 0")
-        self._execute(words, {})
+        self._execute(self._words(f"{self._command()} --nice 0"), {})
 
     async def murmura(self, line: str, seconds: float = _COMMAND_S, *, stdin: str = "") -> Process:
         """Run a command, and return its process once it has ended or its time is up."""
@@ -209,6 +210,14 @@ class Node:
 
     # --- its daemon ---
 
+    def _command(self) -> str:
+        if self.verb == "train":
+            return f"train {self.line} --node-name {self.name} --no-page"
+        if self.verb == "run":
+            return f"run {self.line} --name {self.name}"
+        line, exits, rest = self.line.replace("--join ", "").partition("--exit-when-done")
+        return f"join {line}{rest} --name {self.name} --no-page {'' if exits else '--stay'}"
+
     def _words(self, line: str) -> list[str]:
         words = shlex.split(line)
         log.info("%s$ %s", self, " ".join(word[:40] for word in words))
@@ -223,7 +232,7 @@ class Node:
 
         def main() -> int:
             time.sleep(_START_S)
-            return entry.run(words, Launcher(environ, launch))
+            return entry.run(words, Launcher(environ, launch, self._run_loop))
 
         def exited() -> None:
             self.participation = None

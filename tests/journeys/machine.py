@@ -90,6 +90,7 @@ class Terminal:
             start_new_session=True,
         )
         os.close(theirs)
+        self._keyboard = ours
         self._reader = threading.Thread(target=self._read, args=(ours,), daemon=True)
         self._reader.start()
 
@@ -102,6 +103,16 @@ class Terminal:
     def text(self):
         """Everything printed so far, without escape sequences."""
         return re.sub(r"\x1b\[[0-9;?]*[a-zA-Z]|\r", "", self._output.decode("utf-8", "replace"))
+
+    @property
+    def lines(self):
+        """The lines as they are left on the screen."""
+        rows = self._output.decode("utf-8", "replace").split("\n")
+        return [row.rpartition("\x1b[K")[2].strip("\r") for row in rows]
+
+    def answer(self, question, text=""):
+        self.expect(question)
+        os.write(self._keyboard, f"{text}\n".encode())
 
     def until(self, condition, every_s=0.1):
         """Return the first true result of `condition`. Fails if the command exits before that."""

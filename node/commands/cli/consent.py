@@ -77,12 +77,12 @@ def confirm_data(
     if run.is_from_environment and data.is_from_environment:
         return  # a container, whose terminal may be unattended
     if not _has_new_data(effective, choice):
-        if _can_ask() and not run.is_typed:
+        if can_ask() and not run.is_typed:
             _confirm_added_files(effective, choice)
         return
     origin = f" (from {data.source})" if data.is_configured else ""
     what = f"{shown(data.value)}{origin} would enter the run {choice.title}"
-    if _can_ask():
+    if can_ask():
         _ask(effective, choice, what)
         return
     is_doubtful = _is_used_elsewhere(effective) if run.is_typed else has_text
@@ -138,7 +138,7 @@ def _new_run_command(effective: EffectiveSettings, options: Sequence[str]) -> st
     return f"`{' '.join(words)}`"
 
 
-def _can_ask() -> bool:
+def can_ask() -> bool:
     return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextvars
 import difflib
 import importlib
+import io
 import json
 import os
 import sys
@@ -20,6 +21,8 @@ from murmura.protocols.shown import shown_lines
 
 _GROUPS: Final = {
     "Train": {
+        "train": "Train a model on your data, alone or with friends.",
+        "join": "Lend this machine to a friend's run.",
         "run": "Start, join or resume a training run.",
         "new": "Generate a run file for your text.",
         "amend": "Change a run's length, learning rate, data or members.",
@@ -69,7 +72,18 @@ _GROUPS: Final = {
 COMMANDS: Final = {name: text for group in _GROUPS.values() for name, text in group.items()}
 """Name -> summary. Kept here so that `murmura --help` imports no command."""
 ALIASES: Final = {"stop": "drain", "unban": "pardon"}
-_COMMON: Final = ("new", "run", "invite", "status", "stop", "runs", "export", "chat", "doctor")
+_COMMON: Final = ("train", "join", "chat", "status", "invite", "stop", "runs", "doctor")
+_MEANT: Final = {
+    "finetune": "train",
+    "fine-tune": "train",
+    "start": "run",
+    "ls": "runs",
+    "list": "runs",
+    "ps": "status",
+    "logs": "service logs",
+    "rm": "runs rm",
+}
+"""Commands of other programs."""
 
 
 class LazyGroup(click.Group):
@@ -85,6 +99,10 @@ class LazyGroup(click.Group):
         module = importlib.import_module(f"murmura.node.commands.cli.commands.{cmd_name}")
         command: click.Command = module.command
         return command
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        self.format_commands(ctx, formatter)
+        click.Command.format_options(self, ctx, formatter)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         if sys.stdout.isatty() and ctx.terminal_width is None:  # the manual sets a width
@@ -105,7 +123,14 @@ class LazyGroup(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         names = [*COMMANDS, *ALIASES]
         if args and args[0] not in names and not args[0].startswith("-"):
-            close = difflib.get_close_matches(args[0].lower(), names, n=1)
+            from murmura.protocols.invite import is_invite
+
+            if is_invite(args[0]):
+                return super().resolve_command(ctx, ["join", *args])
+            word = args[0].lower()
+            close = (
+                [_MEANT[word]] if word in _MEANT else difflib.get_close_matches(word, names, n=1)
+            )
             hint = f"Did you mean {close[0]!r}?" if close else f"Commands: {', '.join(names)}."
             ctx.fail(f"No such command {args[0]!r}. {hint}")
         return super().resolve_command(ctx, args)
@@ -132,7 +157,6 @@ def _print_version(ctx: click.Context, _param: click.Parameter, given: bool) -> 
 @click.group(
     cls=LazyGroup,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
-    epilog="`murmura help` lists the manual, and `murmura help node` has the exit codes.",
 )
 @click.option(
     "--version",
@@ -143,7 +167,9 @@ def _print_version(ctx: click.Context, _param: click.Parameter, given: bool) -> 
     help="Print the version and exit.",
 )
 def murmura() -> None:
-    """Decentralized, fault-tolerant training of neural networks over the internet."""
+    """Decentralized, fault-tolerant training of neural networks over the internet.
+    `murmura help` lists the manual, and `murmura help node` has the exit codes.
+    """
 
 
 def run(arguments: Sequence[str], launcher: object = None) -> int:
@@ -156,12 +182,10 @@ def _run(arguments: Sequence[str], launcher: object) -> int:
         result: Any = murmura.main(
             list(arguments), prog_name="murmura", standalone_mode=False, obj=launcher
         )
-    except click.UsageError as error:
-        error.show()
-        return exit_codes.USAGE
     except click.ClickException as error:
-        error.show()
-        return exit_codes.FAILED
+        error.show(message := io.StringIO())
+        click.echo(_redacted(message.getvalue()), err=True, nl=False)
+        return exit_codes.USAGE if isinstance(error, click.UsageError) else exit_codes.FAILED
     except (click.Abort, KeyboardInterrupt):
         return 128 + 2  # as the shell reports a command that SIGINT ended
     except NodeError as error:
@@ -181,10 +205,18 @@ def _run(arguments: Sequence[str], launcher: object) -> int:
 
 def show_error(error: NodeError, *, as_json: bool) -> None:
     """Print the error and its hint on stderr; with --json, as an object on stdout."""
-    click.echo(f"murmura: {complete_hints(shown_lines(error.reason))}", err=True)
-    if error.hint:
-        click.echo(f"  {complete_hints(shown_lines(error.hint))}", err=True)
+    reason = _redacted(error.reason)
+    hint = _redacted(error.hint)
+    click.echo(f"murmura: {complete_hints(shown_lines(reason))}", err=True)
+    if hint:
+        click.echo(f"  {complete_hints(shown_lines(hint))}", err=True)
     if as_json:
         code = error.code if isinstance(error, ControlError) else type(error).__name__
-        body = {"code": code, "reason": error.reason, "hint": error.hint or None}
+        body = {"code": code, "reason": reason, "hint": hint or None}
         click.echo(json.dumps({"schema_version": 1, "error": body}))
+
+
+def _redacted(message: str) -> str:
+    from murmura.protocols.invite import without_invites  # too slow to load for --help
+
+    return without_invites(message)

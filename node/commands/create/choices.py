@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, fields, replace
 from typing import Final, Literal
 
 from murmura.node.commands.create.length import Length
-from murmura.node.machine.host.config import load
+from murmura.node.machine.host.config import NodeConfig, load
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware, expected_members
 from murmura.node.stored.forecast.memory import Memory, usable_memory
 from murmura.protocols.ids import PeerID
@@ -75,6 +75,22 @@ class Choices:
     """Unlike the command, a program creates no owner key unless it asks for one."""
     state_dir: str = ""
 
+    node: NodeConfig | None = field(default=None, compare=False)
+    """The node that will start the run, if its settings are not the stored ones."""
+    may_add_stages: bool = field(default=False, compare=False)
+    """Split a model that fits on no single machine, instead of refusing it."""
+
+    @property
+    def stated(self) -> dict[str, object]:
+        """The options that differ from the command's defaults."""
+        usual = Choices(no_owner=False)
+        values = {item.name: getattr(self, item.name) for item in fields(self) if item.compare}
+        return {key: value for key, value in values.items() if value != getattr(usual, key)}
+
+    def node_config(self) -> NodeConfig:
+        """Raises ConfigError."""
+        return self.node or load({}).config
+
     def with_implied(self) -> Choices:
         """Add the options that others imply."""
         choices = self
@@ -102,7 +118,7 @@ class Choices:
 
     def member_memory(self) -> tuple[Memory, ...]:
         """Return the stated memory, or else read this machine's. Raises ConfigError."""
-        return tuple(map(Memory, self.memory)) or (usable_memory(load({}).config),)
+        return tuple(map(Memory, self.memory)) or (usable_memory(self.node_config()),)
 
     def member_count(self, run: RunSpec) -> int:
         """Return the number of members to forecast."""

@@ -26,6 +26,14 @@ _RANK: Final = 16
 _STAGES_MAX: Final = 64
 
 
+class NeedsStagesError(ConfigError):
+    """Raised only with `Choices.may_add_stages`."""
+
+    def __init__(self, stages: int) -> None:
+        super().__init__(f"the model needs {stages} machines")
+        self.stages = stages
+
+
 def fitted_draft(
     choices: Choices, found: Findings, model: ModelFolder, say: Callable[[str], None]
 ) -> Draft:
@@ -44,7 +52,11 @@ def fitted_draft(
         and bool(modes_with(Feature.NEW, Feature.SPLIT_MODEL, choices.data_feature)),
         speeds=choices.unequal_speeds,
     )
-    setup = fitter.choose(Setup.of(choices), say)
+    wanted = Setup.of(choices)
+    is_open = choices.may_add_stages and not (choices.stages or choices.mode or choices.expect)
+    if is_open and (stages := fitter.stages_needed(wanted, choices.members)):
+        raise NeedsStagesError(stages)
+    setup = fitter.choose(wanted, say)
     if setup.base_bits == 4:
         from murmura.swarm.huggingface.quantization import bitsandbytes  # loads torch
 
@@ -126,6 +138,17 @@ class Fitter:
         for part, machine in zip(parts, itertools.cycle(self.machines)):
             say(f"Memory: {part.name} {describe_need(run, part, machine)}")
         return chosen
+
+    def stages_needed(self, wanted: Setup, members: int) -> int:
+        """Return the stages for a model that no one machine holds, else 0.
+
+        There is one for each of the `members`, or as few as possible if their number is open.
+        """
+        if not self.may_split or self._first(self._cheaper(wanted)):
+            return 0
+        most = min(self.run_of(wanted).model.require(HuggingFaceSpec).layers, _STAGES_MAX)
+        counts = (count for count in range(2, most + 1) if members in (0, count))
+        return next((n for n in counts if self._first(self._cheaper(replace(wanted, stages=n)))), 0)
 
     def _cheaper(self, setup: Setup) -> Iterator[Setup]:
         """Yield the setup, then ever smaller ones that only fill in what it leaves open."""

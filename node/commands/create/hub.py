@@ -2,13 +2,40 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
+from typing import Final, Literal
 
 import click
 
 from murmura.node.errors import ConfigError
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hub.client import HubClient, Meter
+
+_URL: Final = re.compile(
+    r"(?:https?://)?(?:www\.)?(?:huggingface|hf)\.co/(?P<dataset>datasets/)?"
+    r"(?P<name>[\w.-]+/[\w.-]+)(?:/tree/(?P<revision>[\w.-]+)|/viewer)?(?P<rest>[^?#]*).*",
+    re.ASCII,
+)
+
+
+def hub_name(place: str, kind: Literal["model", "dataset"]) -> str:
+    """Return the name in the URL of a Hub page, and anything else unchanged. Raises ConfigError."""
+    if not (url := _URL.fullmatch(place.strip())):
+        return place
+    name = url["name"]
+    if bool(url["dataset"]) != (kind == "dataset"):
+        raise ConfigError(
+            f"the Hub page of {name} is not that of a {kind}",
+            "the usual form is `murmura train DATASET --model MODEL`",
+        )
+    revision = "" if url["revision"] in (None, "main") else f"@{url['revision']}"
+    if url["rest"].strip("/") or (revision and kind == "model"):
+        raise ConfigError(
+            f"this URL names a part or a version of {name}",
+            f"pass {name} for all of it, or download what you need and pass its path",
+        )
+    return name + revision
 
 
 def say_on_stderr(line: str) -> None:
@@ -22,7 +49,7 @@ def model_on_disk(
     from murmura.swarm.huggingface.downloading import download_model
     from murmura.swarm.huggingface.hub import is_hub_name
 
-    if not is_hub_name(model):
+    if not is_hub_name(model := hub_name(model, "model")):
         return model
     say(f"{model} is not a local directory; fetching it from the Hugging Face Hub")
     try:
@@ -43,6 +70,6 @@ def data_on_disk(
     from murmura.swarm.data.examples.hub import locate
 
     try:
-        return locate(place, subset=subset, split=split, say=say, meter=meter)
+        return locate(hub_name(place, "dataset"), subset=subset, split=split, say=say, meter=meter)
     except DataError as error:
         raise ConfigError(str(error)) from error

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from murmura.node.commands.create.choices import Choices
-from murmura.node.machine.host.config import load
 from murmura.node.machine.host.gpu_memory import gpu_memory_bytes
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.cpu_speed import measured_cpu
@@ -49,7 +48,7 @@ def _machine(choices: Choices, width: int) -> tuple[FlopRate, str]:
     """Return a member's speed, and the words for one such member."""
     if choices.tflops:
         return FlopRate.stated(choices.tflops), "one such machine"
-    config = load({}).config
+    config = choices.node_config()
     if choices.has_model and gpu_memory_bytes(config.device):
         return FlopRate.of_gpu(), "a typical GPU (`murmura plan` measures yours)"
     return measured_cpu(config.compute_threads, width), "this machine's CPU"

@@ -1,4 +1,4 @@
-"""The run file that `murmura run TEXT` creates and keeps.
+"""The run file that `murmura train` and `murmura run TEXT` create and keep.
 
 A node that reads no data also imports this module, so the readers are loaded only when needed.
 """
@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import hashlib
 import os
+from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 from murmura.node.commands.create.choices import Choices
@@ -20,33 +22,44 @@ from murmura.swarm.hub.client import Meter
 from murmura.swarm.model_files.folder import check_files
 
 
-def kept_path(place: str, folder: Path, *, model: str = "") -> Path:
-    pattern = str(Path(place).expanduser().absolute())
-    named = pattern if not model else f"{pattern}\0{Path(model).expanduser().absolute()}"
-    return folder / f"{hashlib.sha256(os.fsencode(named)).hexdigest()[:16]}.toml"
+def kept_path(place: str, folder: Path, *, model: str = "", choices: Choices | None = None) -> Path:
+    """Each combination of a text and choices has its own file."""
+    stated = (choices or Choices(model=model, no_owner=False)).stated
+    words = [str(Path(place).expanduser().absolute())]
+    if model := str(stated.pop("model", "")):
+        path = Path(model).expanduser()
+        words.append(str(path.absolute()) if path.exists() else model)
+    words += (f"{key}={value}" for key, value in sorted(stated.items()))
+    digest = hashlib.sha256(os.fsencode("\0".join(words)))
+    return folder / f"{digest.hexdigest()[:16]}.toml"
 
 
-def kept_run_file(place: str, folder: Path, *, model: str = "", meter: Meter | None = None) -> Path:
+def kept_run_file(
+    place: str,
+    folder: Path,
+    *,
+    model: str = "",
+    meter: Meter | None = None,
+    choices: Choices | None = None,
+    say: Callable[[str], None] = say_on_stderr,
+) -> Path:
     """Return the text's run file, created once so that the same command resumes. Raises NodeError.
 
     Args:
       folder: the node's private directory for generated run files.
-      model: the directory of the model to train, if any.
+      model: the directory of the model to train, if there are no `choices`.
     """
-    kept = kept_path(place, folder, model=model)
+    choices = choices or Choices(model=model, no_owner=False)
+    kept = kept_path(place, folder, choices=choices)
     if kept.exists() and _is_current(kept):
         return kept
     from murmura.node.commands.create.run_file import create_run_file
 
-    choices = Choices(
-        model=model,
-        owner=default_key(folder.parent).peer_id,
-        no_owner=False,
-        state_dir=str(folder.parent),
-    )
-    text = create_run_file(place, choices, say_on_stderr, meter)
+    if not (choices.owner or choices.no_owner):
+        choices = replace(choices, owner=default_key(folder.parent).peer_id)
+    text = create_run_file(place, replace(choices, state_dir=str(folder.parent)), say, meter)
     if kept.exists():
-        what = "text or model has" if model else "the text has"
+        what = "text or model has" if choices.model else "the text has"
         say_on_stderr(f"{what} changed since the last start; starting a new run")
     make_private_dir(folder)
     write_atomically(kept, text.encode())
@@ -61,7 +74,7 @@ def _is_current(run_file: Path) -> bool:
     if text_mismatch(run.data):
         return False
     try:
-        if model := run.model.directory:
+        if (model := run.model.directory) and not run.model.published:
             check_files(Path(model.folder), model.sha256, model.files)
     except DataError:
         return False

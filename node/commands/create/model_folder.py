@@ -26,7 +26,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.huggingface.precision import stored_dtype
 from murmura.swarm.files.hub_model import HubModel
 from murmura.swarm.files.weights import weights_digest
-from murmura.swarm.hub.client import HubClient
+from murmura.swarm.hub.client import HubClient, Meter
 from murmura.swarm.hub.errors import HubError
 from murmura.swarm.huggingface.causal_lm import check_weights, outline
 from murmura.swarm.huggingface.causality import check_causal
@@ -50,15 +50,27 @@ from murmura.swarm.models.cut import cut_for
 from murmura.swarm.planning.tables import Commented
 
 
-def open_model_folder(choices: Choices, say: Callable[[str], None]) -> ModelFolder:
+def open_model_folder(
+    choices: Choices, say: Callable[[str], None], meter: Meter | None = None
+) -> ModelFolder:
     """Create, fetch or unpack the model that the options name. Raises DataError, NodeError."""
     try:
         is_split_hub_model = choices.stages > 1 and is_hub_name(choices.model)
         if is_split_hub_model and (model := _without_weights(choices, say)):
             return model
-        return ModelFolder(_directory(choices, say), choices)
+        return ModelFolder(_directory(choices, say, meter), choices)
     except OSError as error:
         raise ConfigError(f"cannot prepare the model: {error.strerror or error}") from error
+
+
+def open_outline(choices: Choices, say: Callable[[str], None]) -> ModelFolder | None:
+    """Open a Hub model without its weights; None if they are on this machine. Raises DataError."""
+    if not is_hub_name(choices.model) or find_fetched(choices.model):
+        return None
+    try:
+        return _without_weights(choices, say)
+    except OSError as error:
+        raise DataError(f"cannot prepare the model: {error.strerror or error}") from error
 
 
 class ModelFolder:
@@ -170,7 +182,7 @@ def _without_weights(choices: Choices, say: Callable[[str], None]) -> ModelFolde
     return model
 
 
-def _directory(choices: Choices, say: Callable[[str], None]) -> Path:
+def _directory(choices: Choices, say: Callable[[str], None], meter: Meter | None) -> Path:
     if choices.size:
         if not choices.tokenizer:
             say(
@@ -185,7 +197,7 @@ def _directory(choices: Choices, say: Callable[[str], None]) -> Path:
             experts=choices.moe,
             state_dir=choices.state_dir,
         )
-    path = Path(model_on_disk(choices.model, say)).expanduser().absolute()
+    path = Path(model_on_disk(choices.model, say, meter)).expanduser().absolute()
     return unpack_gguf(path) if path.suffix == GGUF_SUFFIX else path
 
 

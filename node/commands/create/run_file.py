@@ -16,16 +16,18 @@ from murmura.node.commands.create.corpus import find_corpus, survey_corpus
 from murmura.node.commands.create.drafting import draft_run
 from murmura.node.commands.create.examples import survey_examples
 from murmura.node.commands.create.findings import Findings
-from murmura.node.commands.create.fitting import fitted_draft
+from murmura.node.commands.create.fitting import NeedsStagesError, fitted_draft
+from murmura.node.commands.create.hub import hub_name
 from murmura.node.commands.create.link import adapted_to_link
 from murmura.node.commands.create.members import sized_for_members
 from murmura.node.commands.create.owners import security_table
 from murmura.node.commands.create.remote_experts import check_experts, with_hosts
+from murmura.node.commands.create.suggestions import suggested_models
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.container import cores_available
 from murmura.protocols.run.spec import RUN_BYTES_MAX
 from murmura.protocols.shown import shown
-from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.errors import DataError, NeedsModelError
 from murmura.swarm.hub.client import Meter
 
 if TYPE_CHECKING:
@@ -39,19 +41,30 @@ def create_run_file(
 
     Args:
       pattern: a file, directory, glob or Hugging Face Hub dataset.
-      meter: limits the download of that dataset.
+      meter: limits the downloads of that dataset and the model.
     """
-    choices = choices.with_implied()
+    pattern = hub_name(pattern, "dataset")
+    choices = replace(
+        choices.with_implied(),
+        model=hub_name(choices.model, "model"),
+        tokenizer=hub_name(choices.tokenizer, "model"),
+    )
     refuse_conflicts(choices)
     has_random_name = choices.own_data and not choices.name
     choices = replace(choices, name=choices.name or _default_name(pattern, choices))
     security = security_table(choices, say)
     try:
-        model = _open_model(choices, say)
+        if choices.may_add_stages and choices.model and not choices.stages:
+            _try_before_download(pattern, choices, say, meter)
+        model = _open_model(choices, say, meter)
         if model and choices.has_remote_experts:
             check_experts(model.spec)
         found = _survey(pattern, choices, model, say, meter)
         draft = fitted_draft(choices, found, model, say) if model else draft_run(choices, found)
+    except NeedsStagesError as error:
+        return create_run_file(pattern, replace(choices, stages=error.stages), say, meter)
+    except NeedsModelError as error:
+        raise ConfigError(str(error), suggested_models(choices.member_memory()[0])) from error
     except DataError as error:
         raise ConfigError(str(error)) from error
     draft = sized_for_members(draft, choices, found, say)
@@ -85,12 +98,24 @@ def _default_name(place: str, choices: Choices) -> str:
     return name_of(str(Path(place).expanduser().absolute()))
 
 
-def _open_model(choices: Choices, say: Callable[[str], None]) -> ModelFolder | None:
+def _try_before_download(
+    place: str, choices: Choices, say: Callable[[str], None], meter: Meter | None
+) -> None:
+    """Meet any error first: the founder of a split model needs only the weights of its own stage."""
+    from murmura.node.commands.create.model_folder import open_outline  # loads torch
+
+    if model := open_outline(choices, say):
+        fitted_draft(choices, _survey(place, choices, model, say, meter), model, say)
+
+
+def _open_model(
+    choices: Choices, say: Callable[[str], None], meter: Meter | None
+) -> ModelFolder | None:
     if not choices.has_model:
         return None
     from murmura.node.commands.create.model_folder import open_model_folder  # loads torch
 
-    return open_model_folder(choices, say)
+    return open_model_folder(choices, say, meter)
 
 
 def _survey(

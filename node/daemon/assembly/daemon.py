@@ -30,10 +30,12 @@ from murmura.node.daemon.devices.service import Devices
 from murmura.node.daemon.handlers.commands import command_table
 from murmura.node.daemon.handlers.settings import LiveSettings
 from murmura.node.daemon.monitoring import terminal
+from murmura.node.daemon.monitoring.brief import Brief
 from murmura.node.daemon.monitoring.disclosure import disclose, stop_warning
 from murmura.node.daemon.monitoring.heartbeat import beat, watch_health
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.team.service import TeamService
+from murmura.node.daemon.team.skipping import skip_if_unfit
 from murmura.node.daemon.training.building import build_services
 from murmura.node.daemon.training.restart import wait_until_stored
 from murmura.node.daemon.training.starter import BuildServices, TrainingStarter
@@ -74,7 +76,11 @@ _OF_ONE_START: Final = frozenset({"--new-epoch", "--new-swarm", "--start-over"})
 
 
 def run_daemon(
-    effective: EffectiveSettings, *, new_epoch: bool = False, job: Job | None = None
+    effective: EffectiveSettings,
+    *,
+    new_epoch: bool = False,
+    job: Job | None = None,
+    brief: Brief | None = None,
 ) -> None:
     """Run a node until it has drained and stopped. Raises NodeError for user-fixable errors.
 
@@ -82,13 +88,18 @@ def run_daemon(
     """
     config = effective.config
     interactive = terminal.replaces_log(effective)
-    if interactive:
+    if brief and not terminal.is_log_wanted(effective):
+        interactive = True
+        logs.set_up_terminal(brief.screen, is_brief=True)
+    elif interactive:
         logs.set_up_terminal()
     else:
         logs.set_up(level=config.log_level, style=config.log_format)
     be_nice(config.nice)
     cap_library_threads(config.compute_threads)
-    restarting = run_once(effective, trio.run, new_epoch=new_epoch, job=job, has_log=interactive)
+    restarting = run_once(
+        effective, trio.run, new_epoch=new_epoch, job=job, has_log=interactive, brief=brief
+    )
     if restarting is not None:
         os.environ[RESTARTED] = str(restarting)
         _start_again()
@@ -101,6 +112,7 @@ def run_once(
     new_epoch: bool,
     job: Job | None,
     has_log: bool = False,
+    brief: Brief | None = None,
 ) -> RunID | None:
     """Run a node until it stops. Return its run if it is to start again. Raises NodeError.
 
@@ -111,13 +123,13 @@ def run_once(
     with prepared(effective, new_epoch=new_epoch) as startup:
         if has_log:  # only now does this node own the state directory
             logs.add_file(effective.paths.log)
-            log.info("log file: %s", effective.paths.log, extra=logs.DISPLAY)
+            log.info("log file: %s", effective.paths.log, extra=logs.DETAIL)
         _make_last_run(effective, startup.membership)
         if flags := restored_flags(effective):
-            log.info("resuming with the flags of the last start: %s", flags, extra=logs.DISPLAY)
+            log.info("resuming with the flags of the last start: %s", flags, extra=logs.DETAIL)
         _note_changes(effective)
         try:
-            starts_again = run_loop(partial(serve, startup, job=job))
+            starts_again = run_loop(partial(serve, startup, job=job, brief=brief))
         except BaseExceptionGroup as group:
             raise what_a_person_can_fix(group) from group
         if starts_again:
@@ -181,6 +193,7 @@ async def serve(
     supervisor: Supervisor | None = None,
     opened: Callable[[Participation], None] | None = None,
     job: Job | None = None,
+    brief: Brief | None = None,
     signals: Callable[..., Awaitable[None]] = watch_signals,
     spawn: Spawn = spawn_node,
     assembled: Callable[[Participation], None] = lambda participation: None,
@@ -193,6 +206,7 @@ async def serve(
       connect: opens the transport and the DHT; tests pass in-memory ones.
       build_services: called in a thread once the run is known; it may load torch.
       job: what to do at the end of the run.
+      brief: replaces the usual display.
       signals: turns signals into requests to stop.
       spawn: starts the node of a further device.
       assembled: called with the node before any service starts. Unlike `opened`, it changes nothing.
@@ -239,10 +253,9 @@ async def serve(
             else:
                 settings.catch_up()
                 infrastructure.start_soon(disclose, participation, startup.effective)
-            _say_ready(participation, supervisor, aloud=opened is None)
-            if opened is None and sys.stdout.isatty():
-                stays = job is None or not job.exits
-                infrastructure.start_soon(partial(terminal.show, participation, stays=stays))
+            _say_ready(participation, supervisor, aloud=opened is None and brief is None)
+            if opened is None:
+                infrastructure.start_soon(_display, participation, job, brief)
             if opened is None and names_several(startup.whole_config.device):
                 devices = Devices(participation, startup.division, spawn)
                 infrastructure.start_soon(machine.services.keep_running, devices)
@@ -256,6 +269,13 @@ async def serve(
     return lifecycle.starts_again
 
 
+async def _display(participation: Participation, job: Job | None, brief: Brief | None) -> None:
+    if brief is not None:
+        await brief.show(participation, has_job=job is not None)
+    elif sys.stdout.isatty():
+        await terminal.show(participation, stays=job is None or not job.exits)
+
+
 def _report_end(participation: Participation, *, aloud: bool) -> None:
     """Say what is stored. Raises NodeError if the node has failed or lost state."""
     machine = participation.machine
@@ -267,7 +287,7 @@ def _report_end(participation: Participation, *, aloud: bool) -> None:
     elif aloud:
         participation.checkpoints.require_written()
         line = complete_hints(terminal.checkpoint_line(participation))
-        log.info("stopped: %s", line, extra=logs.DISPLAY)
+        log.info("stopped: %s", line, extra=logs.DETAIL)
 
 
 async def _start_http(
@@ -335,6 +355,7 @@ async def _work(
         for service in permanent_services(participation, punching):
             services.start_soon(machine.services.keep_running, service)
         services.start_soon(follow_amendments, participation)
+        services.start_soon(skip_if_unfit, participation)
         services.start_soon(_confirm_join_by_training, participation)
         if not machine.pausing.embedded:
             services.start_soon(keep_awake, participation.must_stay_awake)

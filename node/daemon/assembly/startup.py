@@ -20,6 +20,7 @@ from murmura.node.machine.host.limits import raise_descriptor_limit
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.amendments.text import with_amended_text
+from murmura.node.stored.forecast.requirements import unfit_reason
 from murmura.node.stored.history.event_file import require_tensorboard
 from murmura.node.stored.run.choice import TEAM
 from murmura.node.stored.run.disk import checkpoint_bytes
@@ -85,7 +86,7 @@ def prepared(
             )
             with using(startup.membership.folder):
                 startup = _amended(startup)
-                yield _divided(_helping_if_unfit(startup, team) if team else startup)
+                yield _divided(_helping_if_unfit(startup, team))
         finally:
             paths.socket.unlink(missing_ok=True)
             paths.socket_note.unlink(missing_ok=True)
@@ -128,9 +129,14 @@ def _has_joined(paths: Paths, run: RunID) -> bool:
     return is_recorded or checkpoint_bytes(paths.run_dir(run)) > 0
 
 
-def _helping_if_unfit(startup: Startup, team: Team) -> Startup:
+def _helping_if_unfit(startup: Startup, team: Team | None) -> Startup:
     """A node that skips a run stays connected as a helper, and so learns of the next one."""
-    if not (reason := skip_reason(startup.membership.run, startup.effective.config, team)):
+    membership = startup.membership
+    config = startup.effective.config
+    if membership.spec is None or not (team or config.follow):
+        return startup
+    reason = skip_reason(membership.run, config, team) if team else ""
+    if not (reason := reason or unfit_reason(membership.run, config, membership.folder)):
         return startup
     effective = startup.effective.with_values(TEAM, host=False, train=False)
     return replace(startup, effective=effective, skip_reason=reason)

@@ -17,7 +17,7 @@ from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.training.service import TrainingService, training_of
 from murmura.node.errors import ConfigError, NodeError
 from murmura.node.machine.host.config import NodeConfig
-from murmura.node.machine.host.logs import DISPLAY
+from murmura.node.machine.host.logs import DETAIL
 from murmura.node.modes import info_of
 from murmura.node.stored.exports.destination import (
     MODEL_FILE,
@@ -46,8 +46,15 @@ class Job:
     is_directory: bool = False
     """`export` was typed with a final slash, which `check` resolves once the run is known."""
     exits: bool = False
+    on_done: Callable[[Participation], None] = lambda participation: None
+    """Called when the run has finished, and any export is complete."""
     _is_done: bool = field(default=False, init=False)
     _failure: NodeError | None = field(default=None, init=False)
+
+    @classmethod
+    def as_typed(cls, export: str | None, *, exits: bool) -> Job:
+        path = None if export is None else Path(export).expanduser().absolute()
+        return cls(export=path, is_directory=(export or "").endswith("/"), exits=exits)
 
     def check(self, config: NodeConfig, run: RunSpec | None) -> None:
         """Raise NodeError if the export is bound to fail. A joining node lacks the run at first."""
@@ -159,6 +166,8 @@ class Job:
         except NodeError as error:  # members still get their time
             log.error("the export has failed: %s", error.reason)
             self._failure = error
+        else:
+            self.on_done(participation)
         self._is_done = True
 
     async def _give_up_if_stuck(self, participation: Participation, completion: Completion) -> None:
@@ -201,4 +210,4 @@ async def _export(participation: Participation, path: Path) -> None:
     await ask_members(participation)  # for the list of contributors
     for warning in await training.collect(path):
         log.warning("%s", warning)
-    log.info("exported: %s", path, extra=DISPLAY)
+    log.info("exported: %s", path, extra=DETAIL)

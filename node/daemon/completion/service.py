@@ -12,7 +12,7 @@ import trio
 from murmura.node.daemon.amendments.service import Amendments
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.training.service import TrainingService
-from murmura.node.machine.host.logs import DISPLAY
+from murmura.node.machine.host.logs import DETAIL
 from murmura.node.modes import info_of
 from murmura.protocols.completion import (
     REQUEST,
@@ -143,7 +143,7 @@ class Completion:
                     "waiting up to %s for %s to get the final model",
                     duration(self._machine.config.finish_wait_s),
                     counted(len(awaited), "member"),
-                    extra=DISPLAY,
+                    extra=DETAIL,
                 )
             await trio.sleep(_POLL_S if awaited or self.is_finished else _IDLE_POLL_S)
         return False

@@ -9,7 +9,7 @@ import trio
 
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.host.config import EffectiveSettings, NodeConfig
-from murmura.node.machine.host.logs import DISPLAY
+from murmura.node.machine.host.logs import DETAIL
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.traffic import expected_traffic
 from murmura.node.stored.run.choice import Choice
@@ -22,7 +22,7 @@ async def disclose(participation: Participation, effective: EffectiveSettings) -
     """An invite says nothing about its run, so the second line may have to wait for a peer."""
     membership = participation.membership
     choice = Choice.of(effective, membership.run_id, membership.spec)
-    log.info("run: %s, because %s", choice.title, choice.reason, extra=DISPLAY)
+    log.info("run: %s, because %s", choice.title, choice.reason, extra=DETAIL)
     await participation.joining.run_known.wait()
     private = membership.run_key is not None
     text = what_leaves(
@@ -31,7 +31,7 @@ async def disclose(participation: Participation, effective: EffectiveSettings) -
         participation.transfers.data_place,
         private=private,
     )
-    log.info("sharing: %s", text, extra=DISPLAY)
+    log.info("sharing: %s", text, extra=DETAIL)
     await trio.to_thread.run_sync(
         _log_traffic, participation.run, effective.config, abandon_on_cancel=True
     )
@@ -39,7 +39,7 @@ async def disclose(participation: Participation, effective: EffectiveSettings) -
 
 def _log_traffic(run: RunSpec, config: NodeConfig) -> None:
     try:
-        log.info("expected traffic: %s", expected_traffic(run, config), extra=DISPLAY)
+        log.info("expected traffic: %s", expected_traffic(run, config), extra=DETAIL)
     except Exception:  # a forecast for a peer's run must not stop the node
         log.exception("the traffic of this run cannot be forecast")
 

@@ -19,6 +19,7 @@ from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.machine.host.hints import complete_command, complete_hints
 from murmura.node.stored.catalogue import handle_of
+from murmura.node.stored.exports.destination import file_stem
 from murmura.node.stored.run.join_command import JoinCommand
 from murmura.node.stored.status_view.notices import abridged
 from murmura.node.stored.status_view.view import StatusView, view_of
@@ -39,11 +40,14 @@ _STAYS: Final = (
 
 def replaces_log(effective: EffectiveSettings) -> bool:
     """Return whether the log would share a terminal with this display, although no log setting asks for that."""
-    asked = any(
+    return sys.stdout.isatty() and sys.stderr.isatty() and not is_log_wanted(effective)
+
+
+def is_log_wanted(effective: EffectiveSettings) -> bool:
+    return any(
         setting.key in ("log_level", "log_format") and setting.origin != "default"
         for setting in effective.settings
     )
-    return sys.stdout.isatty() and sys.stderr.isatty() and not asked
 
 
 def progress_line(view: StatusView) -> str:
@@ -96,7 +100,7 @@ def end_lines(
       stays: the node does not exit by itself.
       handle: names the run, so that the commands still hold after another one.
     """
-    file = "".join(c if c.isalnum() or c in "-_" else "-" for c in name).strip("-") or "model"
+    file = file_stem(name)
     work = "" if cpu_s is None else f", {duration(cpu_s)} of one core"
     warnings = "".join(f"warning: {shown(warning)}\n" for warning in progress.warnings)
     gain = ""
@@ -185,13 +189,21 @@ async def show(participation: Participation, *, stays: bool = True) -> None:
 
 def _progress_lines(participation: Participation) -> list[str]:
     """Return the progress and the members' problems. The log shows this node's own warnings."""
+    view = present_view(participation)
+    return [complete_hints(progress_line(view)), *member_problems(view)] if view else []
+
+
+def present_view(participation: Participation) -> StatusView | None:
     try:
-        view = view_of(build_status(participation, now_unix_s=participation.machine.clock.unix_s()))
+        return view_of(build_status(participation, now_unix_s=participation.machine.clock.unix_s()))
     except Exception:  # a fault in a plug-in's status must not stop the node
         log.exception("the progress cannot be shown")
-        return []
+        return None
+
+
+def member_problems(view: StatusView) -> list[str]:
     reported = abridged((notice for notice in view.notices if notice.kind == "member"), most=3)
-    return [complete_hints(progress_line(view)), *(notice.text for notice in reported)]
+    return [notice.text for notice in reported]
 
 
 async def _retract(participation: Participation, warnings: tuple[str, ...]) -> None:

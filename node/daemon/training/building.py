@@ -16,6 +16,7 @@ from murmura.node.errors import NodeError
 from murmura.node.modes import build_mode
 from murmura.node.services import Service
 from murmura.node.stored.forecast.memory import can_hold, fitting_stages
+from murmura.node.stored.forecast.requirements import check_packages
 from murmura.node.stored.run.own_files import with_own_files
 from murmura.node.stored.run.start import start_lines
 from murmura.node.stored.run_file.file_places import remember_model_folder
@@ -32,6 +33,7 @@ def build_services(participation: Participation) -> Iterable[Service]:
         return (Helper(machine, participation.membership, participation.caller),)
     if refusal := model_kind(participation.run.model).daemon_refusal(participation.run.name):
         raise NodeError(*refusal)
+    check_packages(participation.run, machine.config)
     folder = participation.membership.folder
     run = participation.local_run()
     remember_model_folder(run, folder)

@@ -26,6 +26,9 @@ _EXPORT: Final = re.compile(r"murmura (checkpoints )?export (?!RUN |.*--run\b)")
 
 EXPORTED_RUN: Final = ContextVar("exported_run", default="")
 """The run that the current export command has named, as one shell word."""
+IS_TRAIN: Final = ContextVar("is_train", default=False)
+"""The current command is `murmura train`, which has the options of `new` and `run`."""
+_CREATING: Final = re.compile(r"^murmura (?:new|run) (?:PATH|TEXT)(?!.*--join)(.*?)(?: > \S+)?$")
 
 
 def complete_hints(message: str) -> str:
@@ -35,6 +38,8 @@ def complete_hints(message: str) -> str:
 
 def complete_command(command: str) -> str:
     """Append the flags with which this process's command line has selected its node and run."""
+    if IS_TRAIN.get():
+        command = _CREATING.sub(r"murmura train DATA\1", command)
     if _NEEDS_NO_NODE.match(command) or _FOR_OTHER_MACHINES.match(command):
         return command
     if (run := EXPORTED_RUN.get()) and (export := _EXPORT.match(command)):

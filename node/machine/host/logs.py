@@ -23,11 +23,14 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
-from typing import IO, Any, Final, Literal, TypeAlias
+from typing import IO, TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 from murmura.node.machine.host.hints import complete_hints
 from murmura.node.machine.host.systemd import stderr_is_journal
 from murmura.protocols.shown import shown
+
+if TYPE_CHECKING:
+    from murmura.node.machine.host.screen import Screen
 
 Fact: TypeAlias = str | int | float
 
@@ -40,6 +43,8 @@ FILE_BYTES_MAX: Final = 5_000_000
 """A log file is rotated at this size, and one earlier file is kept."""
 DISPLAY: Final = {"display": True}
 """Pass as `extra` to show a record below WARNING in the terminal too. A text in place of True is shown instead."""
+DETAIL: Final = {"display": True, "is_detail": True}
+"""Like `DISPLAY`, except that `murmura train` and `murmura join` leave the record to the log file."""
 NO_DISPLAY: Final = {"display": False}
 """Pass as `extra` for a warning that the terminal shows in another form."""
 
@@ -77,10 +82,12 @@ def set_up(
     _install(handler, JournalFormatter(inner) if to_journal else inner, level)
 
 
-def set_up_terminal(stream: IO[str] | None = None) -> None:
+def set_up_terminal(stream: IO[str] | Screen | None = None, *, is_brief: bool = False) -> None:
     """Show only what the user must see, without timestamps or logger names. Follow this with `add_file`."""
     handler = logging.StreamHandler(stream or sys.stderr)
     handler.addFilter(lambda record: getattr(record, "display", record.levelno >= logging.WARNING))
+    if is_brief:
+        handler.addFilter(lambda record: not getattr(record, "is_detail", False))
     _install(handler, TerminalFormatter(), "info")
 
 

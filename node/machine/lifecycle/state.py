@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import trio
 
-from murmura.node.machine.host.logs import DISPLAY
+from murmura.node.machine.host.logs import DETAIL
 from murmura.protocols.lifecycle import (
     Drain,
     DrainAsked,
@@ -159,7 +159,11 @@ class NodeLifecycle:
         match effect:
             case Entered(state, reason):
                 # One log phrase per state, so that a flapping state does not suppress the others.
-                extra = {"display": "state: active"} if state is LifecycleState.SERVING else DISPLAY
+                extra = (
+                    {**DETAIL, "display": "state: active"}
+                    if state is LifecycleState.SERVING
+                    else DETAIL
+                )
                 log.info(f"state: {state} (%s)", reason, extra=extra)  # noqa: G004
                 if self._on_change:
                     self._on_change(self.snapshot)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 import json
 import re
 import tempfile
@@ -53,6 +54,18 @@ def fingerprint(path: Path) -> str:
     except OSError:
         return ""
     return hashlib.sha256(json.dumps(facts).encode()).hexdigest()
+
+
+def file_stem(run_name: str) -> str:
+    return "".join(c if c.isalnum() or c in "-_" else "-" for c in run_name).strip("-") or "model"
+
+
+def default_destination(run: RunSpec) -> Path:
+    """Return this run's export in the working directory, or else an unused name there."""
+    stem = file_stem(run.name) + ("-tuned" if run.model.directory else "")
+    suffix = "" if run.model.directory else ".safetensors"
+    names = (f"{stem}-{n}{suffix}" if n > 1 else stem + suffix for n in itertools.count(1))
+    return next(p for p in map(Path, names) if not p.exists() or exported_run(p) == run.run_id)
 
 
 def prepare_directory(path: Path, run: RunSpec) -> Path:

@@ -108,6 +108,13 @@ def forecast_lines(spec: RunSpec, config: NodeConfig) -> list[str]:
     ]
 
 
+def expected_peak(spec: RunSpec, config: NodeConfig) -> Memory | None:
+    """Return what the largest part that fits here will take; None if that is unknown."""
+    memory = _local_memory(config)
+    parts = [part for part in _candidates(spec, config) if _fits(spec, part, memory)]
+    return peak(spec, max(parts, key=_least_bytes), memory) if parts else None
+
+
 def check_fits(spec: RunSpec, config: NodeConfig, *, spare_bytes: int | None = None) -> str:
     """Say what the run takes here. Raises ConfigError if this machine can hold no part of it.
 

@@ -53,6 +53,14 @@ def expected_traffic(run: RunSpec, config: NodeConfig) -> str:
     return text
 
 
+def traffic_summary(run: RunSpec, hardware: Hardware, nodes: int) -> str:
+    """Like `expected_traffic`, in a few words. The run's mode must have an estimator."""
+    found = estimate(run, hardware, nodes)
+    if found.sent_bytes_per_second:
+        return f"about {_rough_size(_run_bytes(found))} with {hardware.link}"
+    return f"up to {_rough_size(2 * hardware.upload_bytes_s * found.seconds)} with {hardware.link}"
+
+
 def _on_standby(run: RunSpec, hardware: Hardware, nodes: int, alone_s: float) -> str:
     """Members share the work only to finish sooner, so one machine's time bounds their traffic."""
     most = _rough_size(2 * hardware.upload_bytes_s * min(alone_s, DAY_S))

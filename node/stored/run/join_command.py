@@ -32,6 +32,9 @@ class JoinCommand:
         """Scripts take the invite from the last word."""
         return " ".join(filter(None, ("murmura run", self.data, "--join", invite)))
 
+    def short_text(self, invite: str) -> str:
+        return " ".join(filter(None, ("murmura join", self.data, invite)))
+
 
 def join_command(membership: Membership, config: NodeConfig, place: str) -> JoinCommand:
     """Return the command for this node's run and settings.

@@ -104,6 +104,13 @@ def with_stored_run(effective: EffectiveSettings, run: RunID) -> EffectiveSettin
     return with_last_flags(_with_selection(effective, last, NAMED), run)
 
 
+def with_last_start(effective: EffectiveSettings, run: RunID) -> EffectiveSettings:
+    """Add the data and the flags with which this node last took part in a run."""
+    if not effective.config.data and (data := last_data_of(effective.paths, run)):
+        effective = effective.with_values("last run", data=data)
+    return with_last_flags(effective, run)
+
+
 def forget_run(paths: Paths, run: RunID) -> None:
     """If this is the last run, the most recently used other one takes its place. Raises OSError."""
     if (last := _read(paths.last_run)) and last.run == bytes(run):

@@ -94,6 +94,17 @@ def deleted(folder: Path, sha256: str) -> list[NamedFile]:
     return []
 
 
+def missing_bytes(folder: Path, sha256: str) -> int | None:
+    """Return the model's size, or 0 if it is here in full; None if its file list is not here."""
+    for path in (folder / MODEL, _models(folder) / sha256):
+        if path.is_dir() and not (path / PARTIAL_LIST).exists():
+            return 0
+    with suppress(OSError, RemoteProtocolError):
+        files = list_untrusted((folder / FILE_LIST).read_bytes(), sha256)
+        return sum(file.byte_count for file in files)
+    return None
+
+
 def unshared_bytes(folder: Path) -> int:
     """Return what `release` would free."""
     return sum(map(tree_bytes, _unshared(folder)))

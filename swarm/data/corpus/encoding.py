@@ -10,7 +10,7 @@ from typing import Any, Protocol
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.data.chat.render import Rendered, render
-from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.errors import DataError, NeedsModelError
 from murmura.swarm.data.examples.example import Example, Passage
 from murmura.swarm.data.sequences import END_OF_FILE
 from murmura.swarm.model_files.folder import end_of_text
@@ -37,7 +37,7 @@ class ByteEncoder:
 
     def encode(self, example: Example) -> Sequence[array[int]]:
         if not isinstance(example, Passage):
-            raise DataError(
+            raise NeedsModelError(
                 "the data has conversations; choose a model to fine-tune on them with"
                 " `murmura new PATH --model MODEL > run.toml`"
             )

@@ -77,6 +77,10 @@ class ModelKind(Generic[SpecT]):
         """Return a message and a hint if a daemon can neither host nor train this model."""
         return None
 
+    def packages(self, *, holds_weights: bool) -> dict[str, str]:
+        """Return the optional packages that it needs, each with the extra that installs it."""
+        return {}
+
     def check(self, data: DataSettings) -> Vocabulary | None:
         """Verify the model before it trains on this data. Return its tokens, or None for bytes."""
         return None

@@ -33,6 +33,14 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
     def _folder(self) -> Path:
         return Path(self.spec.folder).expanduser()
 
+    def packages(self, *, holds_weights: bool) -> dict[str, str]:
+        packages = {"transformers": "huggingface"}
+        if self.spec.lora:
+            packages["peft"] = "huggingface"
+        if self.spec.base_bits == 4 and holds_weights:
+            packages["bitsandbytes"] = "quantization"
+        return packages
+
     def check(self, data: DataSettings) -> Vocabulary:
         from murmura.swarm.huggingface.opening import check_model
         from murmura.swarm.huggingface.targets import check_targets

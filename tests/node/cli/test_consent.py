@@ -60,7 +60,7 @@ def started(tmp_path_factory, monkeypatch):
 
 @pytest.fixture
 def terminal(monkeypatch):
-    monkeypatch.setattr(consent, "_can_ask", lambda: True)
+    monkeypatch.setattr(consent, "can_ask", lambda: True)
 
 
 def configure(**settings):
@@ -172,7 +172,7 @@ def test_a_terminal_asks_once_about_files_added_to_a_known_path(started, added_d
 def test_added_files_do_not_stop_a_service_or_an_explicit_command(
     started, added_diary, monkeypatch, line, can_ask
 ):
-    monkeypatch.setattr(consent, "_can_ask", lambda: can_ask)
+    monkeypatch.setattr(consent, "can_ask", lambda: can_ask)
     start(line)
     assert len(started) == 2
 

@@ -34,6 +34,8 @@ SHOWN_BY = {
     "node/commands/cli/commands/service.py": ["service install"],
     "node/daemon/monitoring/": ["run"],
     "node/commands/cli/changed_run.py": ["amend"],  # it composes that command
+    "node/commands/cli/text_run.py": ["run"],
+    "node/commands/cli/setting_options.py": ["run"],
     "node/commands/cli/named_run.py": ["run"],
     "node/commands/cli/options.py": ["chat", "serve", "eval"],
     "node/commands/cli/commands/runs.py": ["runs rm", "runs prune"],

@@ -60,6 +60,7 @@ from murmura.swarm.planning.tables import MEMBERS_MAX
 )
 @click.option(
     "--context",
+    "--max-length",
     type=click.IntRange(8, 1 << 20),
     metavar="N",
     help="Maximum sequence length. [default: 4096 tokens for conversations, 512 for text; 128 bytes without --model]",
@@ -81,18 +82,21 @@ from murmura.swarm.planning.tables import MEMBERS_MAX
 )
 @click.option(
     "--passes",
+    "--epochs",
     type=FiniteRange(0.0, 1e6, min_open=True),
     metavar="N",
     help="Length of the run in passes over the training data.",
 )
 @click.option(
     "--lr",
+    "--learning-rate",
     type=FiniteRange(0.0, 10.0, min_open=True),
     metavar="RATE",
     help="Peak learning rate. [default: from the model's size and the run's length]",
 )
 @click.option(
     "--batch",
+    "--batch-size",
     type=click.IntRange(1, 1 << 16),
     metavar="N",
     help="Sequences per step: of all nodes together, or with --own-data of each. [default: 4 to 16; more from scratch and in long runs]",
@@ -144,6 +148,7 @@ from murmura.swarm.planning.tables import MEMBERS_MAX
 )
 @click.option(
     "--lora",
+    "--lora-rank",
     "rank",
     type=click.IntRange(1, 4096),
     default=None,

@@ -9,12 +9,12 @@ from typing import Any
 
 import click
 
-from murmura.node.commands.cli.commands.run import setting_options
 from murmura.node.commands.cli.grouped import GroupedCommand, GroupedOption
+from murmura.node.commands.cli.setting_options import load_settings, setting_options
 from murmura.node.commands.user_service import installing
 from murmura.node.commands.user_service.managers import service_manager
 from murmura.node.errors import ConfigError, UnavailableError
-from murmura.node.machine.host.config import EffectiveSettings, load
+from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.machine.host.hints import complete_hints
 from murmura.protocols.codes import TEXT_MAX, compacted
 from murmura.protocols.shown import shown
@@ -56,10 +56,13 @@ def install(*, config_file: str | None, **flags: Any) -> None:
     environment. Without --join or --run, the service resumes this machine's last run. `--join -`
     reads the invite from standard input, which keeps it out of the shell's history.
     """
-    given = {key: value for key, value in flags.items() if value is not None and value != ()}
-    if given.get("join") == "-":
-        given["join"] = _read_invite()
-    effective = load(given, config_file=Path(config_file) if config_file else None)
+    if flags.get("join") == "-":
+        flags["join"] = read_typed_invite()
+    start_service(load_settings(flags, config_file))
+
+
+def start_service(effective: EffectiveSettings) -> None:
+    """Install the service with these settings, and say so. Raises NodeError."""
     title = _checked_run(effective)
     manager = service_manager()
     installing.install(manager, effective)
@@ -104,7 +107,8 @@ def logs(*, follow: bool, lines: int) -> int:
         raise UnavailableError(f"there is no service log: {words[0]} is not installed") from error
 
 
-def _read_invite() -> str:
+def read_typed_invite() -> str:
+    """Read an invite from standard input. Raises ConfigError."""
     if sys.stdin.isatty():
         text = click.prompt("Invite", hide_input=True, err=True)
     else:

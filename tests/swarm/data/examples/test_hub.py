@@ -8,7 +8,7 @@ import pytest
 from werkzeug import Request, Response
 from werkzeug.serving import make_server
 
-from murmura.node.commands.cli.commands.run import _own_copy
+from murmura.node.commands.cli.text_run import own_copy
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.swarm.data.errors import DataError
@@ -100,9 +100,9 @@ def test_local_paths_do_not_reach_the_hub(hub):
 
 def test_a_run_file_gives_the_subset_but_an_invite_does_not(hub):
     Path("run.toml").write_text('[data]\nsubset = "no"\n')
-    assert Path(_own_copy(NodeConfig(run="run.toml"), "port/ferries"), "no/c.jsonl").exists()
+    assert Path(own_copy(NodeConfig(run="run.toml"), "port/ferries"), "no/c.jsonl").exists()
     with pytest.raises(ConfigError, match="an invite does not say"):
-        _own_copy(NodeConfig(join="invite"), "port/ferries")
+        own_copy(NodeConfig(join="invite"), "port/ferries")
 
 
 def test_unused_splits_are_no_obstacle_and_are_reported(hub):
@@ -144,7 +144,7 @@ def test_a_revision_comes_from_the_name_or_the_run_file(hub):
         locate("port/ferries@typo")
     hub.paths.clear()
     Path("run.toml").write_text(f'[data]\nsubset = "no"\npattern = "{root}"\n')
-    assert _own_copy(NodeConfig(run="run.toml"), "port/ferries") == root
+    assert own_copy(NodeConfig(run="run.toml"), "port/ferries") == root
     assert hub.paths[0].endswith(f"/revision/{COMMIT}")
 
 

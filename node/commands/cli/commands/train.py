@@ -1,0 +1,185 @@
+"""`murmura train`: `new`, `run`, `invite` and `export` in one command."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from murmura.node.commands.cli.changed_run import Stored
+from murmura.node.commands.cli.commands import new
+from murmura.node.commands.cli.commands.run import Launcher, selected_run
+from murmura.node.commands.cli.grouped import GroupedCommand, GroupedOption
+from murmura.node.commands.cli.setting_options import (
+    END,
+    RESTARTS,
+    config_option,
+    defaulting,
+    implying,
+    load_settings,
+    setting_options,
+    stay_option,
+    typed_options,
+)
+from murmura.node.commands.cli.text_run import on_generated_run, without_reading_options
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.conflicts import ConflictError
+from murmura.node.commands.create.digest import PROGRESS, digest
+from murmura.node.commands.create.hub import hub_name
+from murmura.node.daemon.completion.job import Job
+from murmura.node.daemon.monitoring.brief import Brief, usage_lines
+from murmura.node.daemon.monitoring.terminal import is_log_wanted
+from murmura.node.machine.host.config import EffectiveSettings
+from murmura.node.machine.host.hints import IS_TRAIN, complete_hints
+from murmura.node.machine.host.screen import Screen
+from murmura.node.machine.lifecycle.hub_limits import startup_meter
+from murmura.node.stored.exports.destination import default_destination, guard_for
+from murmura.node.stored.team.entering import is_team_run
+from murmura.protocols.invite import is_invite
+from murmura.protocols.run import RunSpec
+from murmura.protocols.shown import shown
+
+_CHOICES: Final = {
+    str(param.name): param
+    for param in new.command.params
+    if param.name not in ("text", "state_dir")
+}
+_SUMMARY: Final = {
+    "--model MODEL": "Hugging Face model to tune: a name, URL or directory.",
+    "-o, --output PATH": "Where to save the result. [default: after DATA]",
+    "--epochs N": "Passes over the data.",
+    "--learning-rate RATE": "Peak learning rate.",
+    "--lora RANK": "Train only adapters, e.g. of rank 16.",
+    "--members N": "Wait for N machines, including this one.",
+    "--stages N": "Split the model across N machines.",
+    "--prompt-column NAME": "Column with the question.",
+    "--answer-column NAME": "Column with the answer.",
+}
+
+
+@click.command(cls=GroupedCommand, params=list(_CHOICES.values()), summary=_SUMMARY)
+@click.argument("place", metavar="DATA")
+@click.option(
+    "-o",
+    "--output",
+    "--output-dir",
+    "--export",
+    cls=GroupedOption,
+    heading=END,
+    metavar="PATH",
+    help="Where to save the model. [default: named after the run, in this directory]",
+)
+@stay_option
+@click.option(
+    "--node-name",
+    cls=GroupedOption,
+    heading="Common options",
+    metavar="NAME",
+    help="Name shown to peers instead of this node's ID, e.g. attic.",
+)
+@setting_options(without=(*_CHOICES, "join", "run", "follow", "data"))
+@click.option(
+    "--start-over",
+    cls=GroupedOption,
+    heading=RESTARTS,
+    is_flag=True,
+    help="If the data or the options have changed, start a new run instead of amending the old one.",
+)
+@config_option
+def command(
+    *,
+    place: str,
+    output: str | None,
+    stay: bool,
+    node_name: str | None,
+    start_over: bool,
+    config_file: str | None,
+    **flags: Any,
+) -> None:
+    """Train a model on DATA, save it, and say how good it is.
+
+    DATA is a file, a directory or a Hugging Face dataset. Without --model, a small new model
+    learns to imitate it. The other options are chosen for the data and the machine.
+
+    The run is private, and friends join it with the command that is printed. Ctrl-C saves the
+    progress, and the same command resumes.
+    """
+    _check_argument(place)
+    IS_TRAIN.set(True)
+    options = typed_options({key: flags.pop(key) for key in _CHOICES})
+    options["model"] = hub_name(options["model"], "model")
+    effective = defaulting(load_settings(flags | {"name": node_name}, config_file), page=True)
+    # Stored settings may describe a run to which this machine is lent.
+    effective = implying(effective, run="", join="", data="", model="")
+    effective = without_reading_options(effective).with_values("default", follow=False)
+    choices = Choices(**options, node=effective.config, may_add_stages=True)
+    screen = Screen(may_redraw=not is_log_wanted(effective))
+    launcher = Launcher.current()
+    report: list[str] = []
+    if not (is_restart := launcher.is_restart(effective)):
+        Job.as_typed(output, exits=True).check(effective.config, None)
+        place = hub_name(place, "dataset")
+        effective, report = _prepared(effective, place, choices, screen, start_over=start_over)
+    effective, run = selected_run(effective, is_restart=is_restart)
+    assert run is not None
+    if not effective.paths.kept_run(run.run_id).exists():
+        effective = defaulting(effective, private=True)
+    job = Job.as_typed(output or str(default_destination(run)), exits=not stay)
+    if is_team_run(effective):
+        job.keep_earlier_export(run)
+    job.check(effective.config, run)
+    if not is_restart:
+        stored = None if effective.config.new_swarm else Stored.of(effective.paths, run.run_id)
+        if stored and not stay and _is_exported(stored.run, job.export):
+            screen.say(f"The run {shown(run.name)} has finished already.")
+            screen.say(*map(complete_hints, usage_lines(run, job.export)))
+            return
+        lines = [f"Resuming {stored}."] if stored else digest(run, choices.model, report)
+        screen.say(*(complete_hints(shown(line)) for line in lines))
+    brief = Brief(
+        screen=screen,
+        greets=not is_restart,
+        invites=True,
+        export=job.export,
+        stays=stay,
+        details=report,
+    )
+    job.on_done = brief.conclude
+    launcher.launch(effective, new_epoch=False, job=job, brief=brief)
+
+
+def _check_argument(place: str) -> None:
+    if is_invite(place):
+        raise click.UsageError("that is an invite: use `murmura join INVITE`")
+    if Path(place).suffix.lower() == ".toml":
+        raise click.UsageError("that is a run file: use `murmura run FILE --private --export PATH`")
+
+
+def _prepared(
+    effective: EffectiveSettings, place: str, choices: Choices, screen: Screen, *, start_over: bool
+) -> tuple[EffectiveSettings, list[str]]:
+    """Return the settings for the run and, if it is new, its report. Raises NodeError."""
+    report: list[str] = []
+
+    def note(line: str) -> None:
+        if PROGRESS.match(line):
+            screen.show_status(line)
+        else:
+            report.append(line)
+
+    busy = screen.busy(
+        "Reading the data and the model" if choices.has_model else "Reading the data"
+    )
+    try:
+        with startup_meter(effective.config, effective.paths.state_dir) as meter, busy:
+            effective = on_generated_run(
+                effective, place, choices, start_over=start_over, meter=meter, say=note
+            )
+    except ConflictError as error:
+        raise click.UsageError(error.reason) from error
+    return effective, report
+
+
+def _is_exported(run: RunSpec, path: Path | None) -> bool:
+    return path is not None and (guard_for(path, run, "").replaces or 0) >= run.training.steps

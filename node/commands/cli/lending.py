@@ -1,0 +1,120 @@
+"""What `murmura join` tells a lender about a run, and what it asks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import click
+
+from murmura.node.commands.cli.setting_options import implying
+from murmura.node.commands.create.digest import describe_run
+from murmura.node.commands.user_service.managers import service_manager
+from murmura.node.errors import ConfigError, NodeError
+from murmura.node.machine.host.config import EffectiveSettings, NodeConfig
+from murmura.node.modes import info_of
+from murmura.node.stored.forecast.hardware import Hardware
+from murmura.node.stored.forecast.job import job_seconds
+from murmura.node.stored.forecast.memory import expected_peak
+from murmura.node.stored.forecast.plan import estimate
+from murmura.node.stored.forecast.requirements import (
+    Storage,
+    check_machine,
+    check_room,
+    unfit_reason,
+)
+from murmura.node.stored.forecast.traffic import traffic_summary
+from murmura.node.stored.run.own_files import reading_options
+from murmura.node.stored.run_file.reading import check_node_options, options_of
+from murmura.protocols.pausing import hours_from_text
+from murmura.protocols.run import RunSpec
+from murmura.protocols.shown import duration, shown, size_text
+from murmura.swarm.kinds.models.registry import model_kind
+
+_ALWAYS: Final = "always"
+
+
+def checked_costs(run: RunSpec, effective: EffectiveSettings, folder: Path) -> list[str]:
+    """Describe the run and its costs. Raises ConfigError if this machine cannot take part."""
+    config = effective.config
+    title = f"The run {shown(run.name)} trains {describe_run(run)}."
+    if not (config.host or config.train) or (config.follow and unfit_reason(run, config, folder)):
+        return [title]  # a follower says why it skips the run
+    if refusal := model_kind(run.model).daemon_refusal(run.name):
+        raise ConfigError(*refusal)
+    if run.has_own_data and config.train and not config.data:
+        raise ConfigError(
+            "each member of this run trains on its own data", "use `murmura join DATA INVITE`"
+        )
+    reading_options(config, run)
+    check_node_options(run, options_of(config))
+    check_machine(run, config, folder)
+    storage = Storage.of(run, config, folder)
+    check_room(storage, config, folder)
+    return [title, *_costs(run, config, storage)]
+
+
+def _costs(run: RunSpec, config: NodeConfig, storage: Storage) -> Iterator[str]:
+    memory = expected_peak(run, config)
+    needs = [f"Memory: about {memory}."] if memory else []
+    if storage.download_bytes is None:
+        needs.append(f"Download: unknown yet, {size_text(config.fetch_max_mb * 1e6)} at most.")
+    elif storage.download_bytes:
+        needs.append(f"Download: {size_text(storage.download_bytes)} and the data.")
+    if disk := storage.disk_bytes(config.checkpoints_kept):
+        needs.append(f"Disk: {size_text(disk)} or more.")
+    if needs:
+        yield " ".join(needs)
+    info = info_of(run.mode)
+    if info.estimator and run.model.transformer:
+        nodes = max(2, info.nodes_to_start(run))
+        hardware = Hardware.of_node(config)
+        seconds = job_seconds(run, estimate(run, hardware, nodes).seconds, nodes)
+        yield f"Time: about {duration(seconds)} in all, on {nodes} machines like this one."
+        yield f"Traffic: {traffic_summary(run, hardware, nodes)}."
+    if run.has_own_data and config.train:
+        yield f"Your data stays here, but {info.sends} can reveal its content."
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Offer:
+    asks: bool
+    service: bool | None
+    """None if the command leaves it open."""
+
+    def settled(self, effective: EffectiveSettings) -> tuple[EffectiveSettings, bool]:
+        """Ask what no setting answers. Also return whether to install the service. Raises Abort."""
+        if not self.asks:
+            return effective, bool(self.service)
+        if effective.setting("schedule_hours").origin == "default":
+            question = "Hours to train, such as 22:00-07:00 (Ctrl-C cancels)"
+            if hours := click.prompt(question, _ALWAYS, value_proc=_hours):
+                effective = implying(effective, schedule_hours=hours)
+        is_open = effective.setting("follow").origin == "default"
+        if is_open and click.confirm("Also take part in this owner's later runs?"):
+            effective = implying(effective, follow=True)
+        if self.service is None and _has_service_manager():
+            return effective, click.confirm("Run in the background, also after a reboot?")
+        return effective, bool(self.service)
+
+
+def _hours(answer: str) -> tuple[str, ...]:
+    if answer.strip().lower() in (_ALWAYS, ""):
+        return ()
+    spans = tuple("".join(answer.split()).split(","))
+    try:
+        for span in spans:
+            hours_from_text(span)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from error
+    return spans
+
+
+def _has_service_manager() -> bool:
+    try:
+        service_manager().check()
+    except NodeError:
+        return False
+    return True

@@ -1,0 +1,75 @@
+"""Fetches the description of a run, so that its costs are known before this machine takes part."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from murmura.node.daemon.assembly.daemon import serve
+from murmura.node.daemon.assembly.startup import Startup, prepared
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.errors import NodeError, what_a_person_can_fix
+from murmura.node.machine.host.config import EffectiveSettings
+from murmura.node.stored.run.model_store import FILE_LIST
+from murmura.protocols.run import RunSpec
+from murmura.protocols.run.files import LIST_BYTES_MAX
+from murmura.swarm.files.fetching import FileFetcher
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.state.chunks import FetchError
+
+_LIST_S: Final = 30.0
+"""A member that has just started serves the model's file list only once it has hashed the files."""
+_AGAIN_S: Final = 1.0
+_DONORS_MAX: Final = 8
+
+
+def preview(effective: EffectiveSettings, run_loop: Callable[..., bool] | None = None) -> RunSpec:
+    """Connect as a helper until the run and its model's file list are stored. Raises NodeError."""
+    helper = effective.with_values(
+        "preview", host=False, train=False, follow=False, page=False, http_listen="", device="cpu"
+    )
+    with prepared(helper) as startup:
+        try:
+            (run_loop or trio.run)(partial(_visit, startup))
+        except BaseExceptionGroup as group:
+            if group.subgroup(KeyboardInterrupt):
+                raise KeyboardInterrupt from group
+            raise what_a_person_can_fix(group) from group
+        if startup.membership.spec is None:
+            raise NodeError("stopped before a member of the run answered")
+        return startup.membership.spec
+
+
+async def _visit(startup: Startup, **seams: Any) -> bool:
+    async with trio.open_nursery() as nursery:
+
+        def opened(participation: Participation) -> None:
+            nursery.start_soon(_fetch_and_stop, participation)
+
+        await serve(startup, build_services=lambda _: (), opened=opened, **seams)
+        nursery.cancel_scope.cancel()
+    return False
+
+
+async def _fetch_and_stop(participation: Participation) -> None:
+    await participation.joining.run_known.wait()
+    if model := participation.run.model.directory:
+        async with ComputeThread("preview") as hashing:
+            fetcher = FileFetcher(participation.caller, hashing)
+            with trio.move_on_after(_LIST_S), suppress(OSError):
+                await _fetch_list(participation, fetcher, model.sha256)
+    participation.machine.lifecycle.drain("the run is known")
+
+
+async def _fetch_list(participation: Participation, fetcher: FileFetcher, sha256: str) -> None:
+    place = participation.membership.folder / FILE_LIST
+    while True:
+        donors = (await participation.transfers.shuffled_peers())[:_DONORS_MAX]
+        with suppress(FetchError):
+            await fetcher.fetch(place, sha256, donors, bytes_max=LIST_BYTES_MAX)
+            return
+        await trio.sleep(_AGAIN_S)

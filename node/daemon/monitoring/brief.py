@@ -1,0 +1,192 @@
+"""The display of `murmura train` and `murmura join`: a few lines, one progress bar and the result."""
+
+from __future__ import annotations
+
+import logging
+import math
+import shlex
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from murmura.node.daemon.monitoring.terminal import PAUSE_MAX_S, member_problems, present_view
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.machine.host.hints import complete_hints
+from murmura.node.machine.host.page_link import page_link
+from murmura.node.machine.host.screen import Screen
+from murmura.node.modes import info_of
+from murmura.node.stored.status_view.view import StatusView
+from murmura.protocols.addresses import is_open
+from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.run import RunSpec
+from murmura.protocols.shown import counted, duration, shown
+
+log = logging.getLogger(__name__)
+
+_REDRAW_S: Final = 1.0
+_BAR_CELLS: Final = 12
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Brief:
+    screen: Screen
+    greets: bool
+    """False after the node has restarted itself."""
+    invites: bool = False
+    export: Path | None = None
+    stays: bool = False
+    details: Sequence[str] = ()
+    """For the log."""
+
+    async def show(self, participation: Participation, *, has_job: bool) -> None:
+        """Draw until cancelled. A job calls `conclude` itself."""
+        for line in self.details:
+            log.info(line)
+        if self.greets:
+            self.screen.say(*self._greeting(participation))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._draw, participation)
+            if not has_job:
+                while not participation.progress().finished:  # noqa: ASYNC110 - polls
+                    await trio.sleep(_REDRAW_S)
+                self.conclude(participation)
+
+    def conclude(self, participation: Participation) -> None:
+        """Print the score, and how to use the model."""
+        view = present_view(participation)
+        lines = [*(score_lines(view, participation.run) if view else ())]
+        lines += (f"Warning: {shown(text)}" for text in participation.progress().warnings)
+        config = participation.machine.config
+        if config.host or config.train:
+            lines += usage_lines(participation.run, self.export, is_online=self.stays)
+        if self.stays:
+            lines.append("This node stays online until you press Ctrl-C.")
+        self.screen.say(*map(complete_hints, lines))
+
+    def _greeting(self, participation: Participation) -> Iterator[str]:
+        """Output that is not a terminal may be a log, so it gets no secret."""
+        machine = participation.machine
+        is_terminal = sys.stdout.isatty()
+        if self.invites:
+            yield from _invitation(participation, is_terminal=is_terminal)
+        if machine.config.page and (link := page_link(machine.paths.state_dir)):
+            command = complete_hints("`murmura status --page` prints its link")
+            yield f"Control page: {link if is_terminal else command}"
+        has_file = machine.paths.log.exists()
+        details = f" Log: {_as_typed(machine.paths.log)}" if has_file else ""
+        yield f"Ctrl-C saves, and the same command resumes.{details}"
+
+    async def _draw(self, participation: Participation) -> None:
+        problems: list[str] = []
+        printed = ""
+        due_s = -math.inf
+        try:
+            while True:
+                await trio.sleep(_REDRAW_S)
+                if (view := present_view(participation)) is None:
+                    return
+                known, problems = problems, member_problems(view)
+                for problem in (each for each in problems if each not in known):
+                    self.screen.say(problem)
+                line = complete_hints(progress_bar(view))
+                self.screen.show_status(line)
+                if not self.screen.redraws and line != printed and trio.current_time() >= due_s:
+                    self.screen.say(printed := line)
+                    due_s = trio.current_time() + PAUSE_MAX_S / 2
+        finally:
+            self.screen.show_status("")
+
+
+def progress_bar(view: StatusView) -> str:
+    """Return the bar, with the most useful facts first: a narrow terminal cuts the line."""
+    steps = view.figures.steps
+    step = min(view.figures.step or 0, steps or 0)
+    filled = "#" * (_BAR_CELLS * step // (steps or 1))
+    facts = [f"{step:,}/{steps:,}"] if steps else []
+    return f"[{filled:-<{_BAR_CELLS}}] {', '.join(filter(None, (*facts, *_facts(view))))}"
+
+
+def _facts(view: StatusView) -> Iterator[str]:
+    activity = view.activity
+    figures = view.figures
+    missing = sum(stage.is_missing for stage in view.stages)
+    if activity.word == LifecycleState.DRAINING:
+        yield "saving"
+    elif activity.word == LifecycleState.PAUSED:
+        yield f"paused: {activity.idle_reason}"
+    elif activity.idle_reason:
+        yield activity.idle_reason
+    elif missing and not activity.is_finished:
+        yield f"waiting for {counted(missing, 'more machine')}"
+    elif activity.word == "on standby":
+        yield "on standby, since the others are faster without this machine"
+    elif activity.word != "training":
+        yield f"waiting for {activity.waiting_for}" if activity.waiting_for else activity.word
+    elif figures.steps and (figures.step or 0) >= figures.steps:
+        yield "scoring the model"
+    else:
+        if activity.seconds_left is not None and figures.step:
+            yield f"{duration(activity.seconds_left)} left"
+        if figures.loss is not None:
+            yield f"loss {figures.loss:.3f}"
+        yield counted(figures.members or 1, "machine")
+        yield view.computing
+
+
+def score_lines(view: StatusView, run: RunSpec) -> Iterator[str]:
+    figures = view.figures
+    loss = ""
+    if figures.validation_loss is not None:
+        loss = f" Validation loss: {figures.validation_loss:.3f}"
+        loss += "." if figures.initial_loss is None else f", from {figures.initial_loss:.3f}."
+    elif figures.loss is not None:
+        loss = f" Training loss: {figures.loss:.3f}."
+    yield f"Finished {view.run_name}.{loss}"
+    if view.answers:
+        yield f"Score: {view.answers}"
+    elif run.has_conversations:
+        yield "Score: no answer was checked here; `murmura eval` counts the right ones"
+
+
+def usage_lines(run: RunSpec, export: Path | None, *, is_online: bool = False) -> Iterator[str]:
+    """Say where a finished run's model is, and how to talk to it."""
+    is_split = info_of(run.mode).stages(run) > 1
+    if export is not None:
+        path = _as_typed(export)
+        command = f"chat {path}" if run.data.has_roles else f'generate {path} "Some text"'
+        yield f"Saved: {path}"
+        yield f"Try it: murmura {command}"
+    elif not is_split:
+        yield "Try it with `murmura chat`, or save it with `murmura export PATH`."
+    if is_split:
+        condition = "the members are online" if is_online else "all members run `murmura run`"
+        yield f"While {condition}, `murmura chat` answers through their stages, in little memory."
+
+
+def _invitation(participation: Participation, *, is_terminal: bool) -> Iterator[str]:
+    invite = participation.membership.invite(participation.machine.host.addresses())
+    join = participation.join_command()
+    is_reachable = invite.relay or any(map(is_open, invite.addresses))
+    where = "" if is_reachable else " in your network (others: `murmura help connecting`)"
+    if invite.is_secret and not is_terminal:
+        yield complete_hints(f"`murmura invite` prints the command for friends{where}.")
+    else:
+        yield f"Friends{where} join with:"
+        yield f"  {join.short_text(invite.to_text())}"
+    audience = "private" if invite.is_secret else "public"
+    yield f"The run is {audience}; {join.note}." if join.note else f"The run is {audience}."
+
+
+def _as_typed(path: Path) -> str:
+    """Return a short shell word for an absolute path."""
+    with suppress(OSError, ValueError):
+        word = shown(str(path.relative_to(Path.cwd())))
+        return shlex.quote(f"./{word}" if word.startswith("-") else word)
+    with suppress(RuntimeError, ValueError):
+        return f"~/{shlex.quote(shown(str(path.relative_to(Path.home()))))}"
+    return shlex.quote(shown(str(path)))

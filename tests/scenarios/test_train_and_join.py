@@ -1,0 +1,138 @@
+"""`murmura train` and `murmura join` on simulated machines."""
+
+import shutil
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+from murmura.node import exit_codes
+from murmura.node.modes import MODES
+from murmura.node.stored.exports.destination import exported_run
+from testkit.world.kinds import KINDS, Run
+from testkit.world.world import play
+
+pytestmark = pytest.mark.slow
+
+OPTIONS = {
+    "collective": "--model base --members 2 --context 16 --batch 4 --tokens 2k",
+    "gossip": "--model base --mode gossip --members 2 --context 16 --batch 4 --tokens 2k",
+    "pipeline": "--model base --lora 2 --stages 2 --context 16 --batch 2 --tokens 600",
+    "moe": "--model base --mode moe --members 2 --context 16 --batch 6 --tokens 2k",
+    "routed": "--model base --lora 2 --experts --batch 1 --no-rehearse --epochs 2",
+}
+
+
+async def training(world, mode):
+    """Return the owner, which has started, a friend, and a function that starts the friend."""
+    run = Run(world, KINDS[mode if KINDS[mode].base else "pipeline, all weights"])
+    owner, friend = world.node("a"), world.node("b")
+    owner.verb, friend.verb = "train", "join"
+    await run.write(owner)
+    owner.layer_s = run.kind.layer_s
+    options = OPTIONS[mode].replace(" base", f" {owner.files}/first-base")
+    owner.start(f"{run.write_data(owner)} {options} --name first")
+    return owner, friend, lambda flags="": run.join(friend, owner, flags)
+
+
+def weights(path):
+    return [file.read_bytes() for file in sorted(Path(path).rglob("*.safetensors"))]
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_the_job_survives_a_pause_a_full_disk_an_amendment_and_a_stop(mode):
+    async def scenario(world):
+        owner, friend, join = await training(world, mode)
+        await join("-o copy --exit-when-done")
+        await world.until(lambda: owner.step > 1 and friend.progress.in_run)
+        run = owner.run
+        assert owner.participation.membership.run_key
+        assert "murmura1" not in owner.daemon.stdout
+        assert "Memory: about" in friend.daemon.stdout
+        await owner.output(f"amend --steps {2 * run.training.steps}")
+        await world.until(lambda: all(n.run and n.run.amendment for n in (owner, friend)))
+        for node in (owner, friend):
+            await node.output("pause")
+            await world.until(lambda node=node: node.is_paused and not node.progress.in_run)
+        for node in (owner, friend):
+            await node.stop()
+            assert node.exit_code == exit_codes.FAILED
+            assert "the same command resumes" in node.daemon.stderr
+            node.start()
+            await world.until(lambda node=node: node.is_paused)
+            assert node.daemon.stdout.startswith("Resuming the run first")
+        for node in (owner, friend):
+            await node.output("resume")
+        world.disks.full.add(owner.state_dir)
+        await world.within(20, lambda: False)
+        world.disks.full.clear()
+
+        await world.until(lambda: not (owner.is_running or friend.is_running), 3000)
+        assert owner.exit_code == friend.exit_code == 0, (owner.daemon, friend.daemon)
+        assert "Saved: first-tuned" in owner.daemon.stdout
+        assert exported_run(Path("first-tuned")) == run.run_id
+        assert weights("first-tuned") == weights("copy") != []
+        owner.start()
+        await world.until(lambda: owner.exit_code == 0)
+        assert "has finished already" in owner.daemon.stdout
+
+    play(scenario)
+
+
+def lacking_peft():
+    return mock.patch(
+        "murmura.node.stored.forecast.requirements.importlib",
+        **{"util.find_spec": lambda name: None if name == "peft" else name},
+    )
+
+
+def has_weights(node):
+    return any(node.state_dir.rglob("*.safetensors*"))
+
+
+@pytest.mark.guard
+def test_a_machine_that_cannot_train_is_refused_before_the_download():
+    async def scenario(world):
+        owner, friend, join = await training(world, "pipeline")
+        await world.until(lambda: owner.progress.in_run)
+
+        async def refusal(flags=""):
+            await join(flags)
+            await world.until(lambda: not friend.is_running)
+            assert friend.exit_code == exit_codes.CONFIG
+            assert not has_weights(friend)
+            assert not list(friend.state_dir.glob("runs/*"))
+            return friend.daemon.stderr
+
+        with lacking_peft():
+            assert "pip install 'murmura[huggingface]'" in await refusal()
+        with mock.patch.object(shutil, "disk_usage", return_value=mock.Mock(free=1000)):
+            assert "of disk space" in await refusal()
+        with mock.patch(
+            "murmura.node.stored.forecast.memory.total_memory_bytes", return_value=1000
+        ):
+            assert "needs at least" in await refusal()
+        with mock.patch("murmura.node.stored.run.model_store.missing_bytes", return_value=10**10):
+            assert "--fetch-max-mb" in await refusal("--fetch-max-mb 100")
+        await join()
+        await world.until(lambda: friend.step)
+        assert has_weights(friend)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("verb", ["join", "run"])
+@pytest.mark.parametrize("lack", ["peft", "limit"])
+def test_a_follower_skips_the_run_and_the_owner_learns_why(verb, lack):
+    async def scenario(world):
+        owner, friend, join = await training(world, "pipeline")
+        await world.until(lambda: owner.progress.in_run)
+        friend.verb = verb
+        if lack == "peft":
+            lacking_peft().start()
+        await join("--follow --fetch-max-mb 1")
+        await world.until(lambda: "b reports: skipping this run" in owner.daemon.stdout)
+        assert lack in friend.participation.skip_reason
+        assert friend.status()["healthy"]
+
+    play(scenario)
