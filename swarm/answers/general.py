@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections import Counter
 from collections.abc import Sequence
 from importlib.resources import files
 from pathlib import Path
@@ -19,12 +20,14 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.answers.asking import complete
 from murmura.swarm.answers.matching import final_part
-from murmura.swarm.answers.questions import Question
+from murmura.swarm.answers.questions import Question, conversations, questions_in, shuffled
 from murmura.swarm.answers.sampled import Ask, next_count
 from murmura.swarm.answers.words import contains, words_of
 from murmura.swarm.data.chat.errors import UnsupportedError
-from murmura.swarm.data.chat.render import render_prompt
+from murmura.swarm.data.chat.render import render_prompt, system_message
+from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.data.examples.example import Message
+from murmura.swarm.inference.replies import may_reason
 from murmura.swarm.model_files.folder import has_weights
 from murmura.swarm.planning.watching import SCORE_PART_S_MAX, score_share
 
@@ -33,6 +36,7 @@ if TYPE_CHECKING:
 
 _TOKENS: Final = 20
 _REASONING_TOKENS: Final = 512
+_SYSTEM_ROWS: Final = 32
 _FIRST_ROWS: Final = 3
 """Few enough for a short run, and their time shows how many more fit."""
 _SECONDS_MIN: Final = 2.0
@@ -45,15 +49,22 @@ def expected_words() -> dict[str, list[str]]:
     return dict(json.loads(files(__package__).joinpath("general.json").read_bytes()))
 
 
-def general_questions(tokenizer: Tokenizer, chat: ChatFormat, context: int) -> list[Question]:
-    """Return those that the format can ask, and that leave room for an answer."""
+def general_questions(
+    tokenizer: Tokenizer, chat: ChatFormat, context: int, corpus: Corpus | None = None
+) -> list[Question]:
+    """Return those that the format can ask, and that leave room for an answer.
+
+    They have the usual system message of the corpus, since the model will be used with it.
+    """
+    system = _usual_system(corpus, tokenizer, chat) if corpus else []
     questions = []
     for index, (text, (expected, *others)) in enumerate(expected_words().items()):
         try:
-            rendered = render_prompt(chat, [Message("user", text)])
+            rendered = render_prompt(chat, [*system, Message("user", text)])
         except UnsupportedError:
             continue
         reasons = chat.thinking or not final_part(expected, rendered)
+        reasons |= may_reason(rendered, lambda text: tokenizer.token_to_id(text) is not None)
         question = Question(
             tokenizer.encode(rendered, add_special_tokens=False).ids,
             expected,
@@ -66,6 +77,16 @@ def general_questions(tokenizer: Tokenizer, chat: ChatFormat, context: int) -> l
         if 0 < len(question.prompt) <= context - _TOKENS:
             questions.append(question)
     return questions
+
+
+def _usual_system(corpus: Corpus, tokenizer: Tokenizer, chat: ChatFormat) -> list[Message]:
+    """Return the system message that most rows have, if there is one."""
+    split = corpus.training if len(corpus.training) else corpus.validation
+    rows = questions_in(corpus, shuffled(conversations(split))[:_SYSTEM_ROWS], tokenizer, chat)
+    counts = Counter(system_message(row.prompt_text, chat) for row in rows)
+    return [
+        Message("system", text) for text, n in counts.items() if text and 2 * n > counts.total()
+    ]
 
 
 def is_known(question: Question, reply: str) -> bool:

@@ -20,15 +20,15 @@ LINKING: Final = tuple(
         "a an the it its s they this that there we you is are was were be has have do does"
         " in on at of by as so thus therefore answer result option final correct total equals"
         " called named known located made written costs",
-        "der die das ein eine es sie ist sind war hat gibt in im am also antwort lautet kostet",
-        "le la les l un une il elle ce c y en a à au de est sont donc réponse coûte",
-        "el la los las un una es son está hay tiene en de respuesta cuesta",
-        "o a os as um uma é são está há tem em de resposta custa",
-        "il lo la le l un una è sono ci ha in a di risposta costa",
-        "de het een er is zijn heeft in op antwoord kost",
+        "der die das ein eine es sie ist sind war hat gibt in im am also antwort ergebnis lautet kostet",
+        "le la les l un une il elle ce c y en a à au de est sont donc réponse résultat coûte",
+        "el la los las un una es son está hay tiene en de respuesta resultado cuesta",
+        "o a os as um uma é são está há tem em de resposta resultado custa",
+        "il lo la le l un una è sono ci ha in a di risposta risultato costa",
+        "de het een er is zijn heeft in op antwoord resultaat kost",
         "det den en ett är er i på svaret",
-        "to jest są je jsou w v odpowiedź odpověď",
-        "это це он она в ответ відповідь стоит —",
+        "to jest są je jsou w v odpowiedź wynik odpověď",
+        "это це он она в ответ відповідь результат стоит —",
         "bu cevap",
         "itu ini adalah di jawabannya",
         "đó là ở đáp án",
@@ -60,3 +60,24 @@ ARTICLES: Final = _set("a an the")
 DEFINITE_ARTICLES: Final = _set("the der die das le la les l de het")
 PRONOUNS: Final = _set("it they er sie es il elle ils elles het ze")
 CURRENCIES: Final = _set("$ € £ ¥ ₹")
+UNITS: Final = {
+    "mm": "millim|毫米",
+    "cm": "[cz]ent[ií]m|厘米",
+    "m": "m[eè]t(?:er|re|ro)|(?<![毫厘千])米",
+    "km": "kil[oó]m|千米|公里",
+    "ft": "foot|feet",
+    "inches": "inch",
+    "miles": "mile",
+    "mg": "millig|毫克",
+    "g": "gram|(?<![毫千])克",
+    "kg": "kilog|千克|公斤",
+    "lb": "pound",
+    "ml": "millil|毫升",
+    "L": "lit(?:er|re|ro)|(?<!毫)升",
+    "sec": "se[ckg][ou]nd|秒",
+    "min": "minut|分钟",
+    "h": "hour|hora|heure|stunde|小时",
+    "°C": "celsius",
+    "°F": "fahrenheit",
+}
+"""Symbol -> a pattern for the start of its names."""

@@ -13,6 +13,7 @@ from murmura.swarm.answers.expressions import are_equal, without_markup
 from murmura.swarm.answers.lexicon import CHOICES, LIMITING
 from murmura.swarm.answers.results import marked_result
 from murmura.swarm.answers.statements import key_words, shortens, states
+from murmura.swarm.answers.values import values_differ, without_unit
 from murmura.swarm.answers.words import (
     Words,
     clauses_of,
@@ -81,13 +82,14 @@ def _judge(expected: str, answer: str, question: str, rivals: set[Words]) -> Ver
         if expected.count("!") != answer.count("!"):  # a factorial
             return "undecided"
     if is_numeric:
-        return _judge_number(wanted[0], answer, _asked(question))
+        return _judge_number(wanted[0], answer, question)
     return _judge_words(expected, answer, question, rivals)
 
 
-def _judge_number(number: str, answer: str, asked: Words) -> Verdict:
+def _judge_number(number: str, answer: str, question: str) -> Verdict:
     """A calculation may precede the result."""
     *earlier, last = sentences_of(answer)
+    last = without_unit(last, question)
     given = words_of(last)
     equal = {word: are_equal(number, word) for word in set(filter(is_number, given))}
     given = tuple(number if equal.get(word) else word for word in given)
@@ -99,7 +101,11 @@ def _judge_number(number: str, answer: str, asked: Words) -> Verdict:
         return "undecided"
     if "=" in given and LIMITING.isdisjoint(given) and not re.search("[!<>~/]=", last):
         given = given[len(given) - given[::-1].index("=") :]
-    return "right" if states(given, (number,), asked) else "undecided"
+        last = last.rpartition("=")[2]
+    is_stated = states(given, (number,), _asked(question))
+    return (
+        "right" if is_stated and not values_differ(number, last, _asking(question)) else "undecided"
+    )
 
 
 def _judge_words(expected: str, answer: str, question: str, rivals: set[Words]) -> Verdict:
@@ -112,6 +118,7 @@ def _judge_words(expected: str, answer: str, question: str, rivals: set[Words]) 
     if states(given, wanted, asked) or shortens(given, wanted, asked):
         is_doubtful = (
             given in rivals
+            or values_differ(expected, answer, _asking(question))
             or any(contains(rival, wanted) for rival in named)
             or ("?" in answer and "?" not in normalized(expected))
             or (len(wanted) > 1 and _lone_negations(expected) != _lone_negations(answer))
@@ -161,9 +168,13 @@ def _lone_negations(text: str) -> set[str]:
 
 
 def _asked(question: str) -> Words:
+    return words_of(_asking(question))
+
+
+def _asking(question: str) -> str:
     """Return the question itself, without the instructions and passages around it."""
     sentences = sentences_of(question)
-    return words_of(next((s for s in reversed(sentences) if s.endswith(("?", "؟"))), sentences[-1]))
+    return next((s for s in reversed(sentences) if s.endswith(("?", "؟"))), sentences[-1])
 
 
 def _unspaced(formula: str) -> str:

@@ -13,7 +13,8 @@ _BOX: Final = "\\boxed{"
 _NEARBY_WORDS: Final = 3
 _HASHES: Final = re.compile(r"#### ?([-$]*\d[\d.,/ ]*|[A-J])$", re.MULTILINE)
 _CONCLUSION: Final = re.compile(
-    r"(?:(?:so|thus|therefore|hence),? )?(?:the )?(?:final |correct )?answer(?: is:?|:) (.+)",
+    r"(?:(?:(?:so|thus|therefore|hence),? )?(?:the )?(?:final |correct )?answer(?: is:?|:) "
+    r"|(?:所以|因此)?,?(?:最[终終]|[计計]算)?(?:答案|[结結]果)(?:[是为為は]:?|:))(.+?)(?:です)?。?",
     re.IGNORECASE,
 )
 

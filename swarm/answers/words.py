@@ -28,6 +28,8 @@ _CLAUSE_END: Final = re.compile(
     rf"[.!?,;:](?=[\s.!?\"'*]|[^\x00-\x7f]|$)|(?<!\d),|,(?!\d)|[{_STOPS}、،؛\n]"
 )
 _EMPHASIS: Final = re.compile(r"(?<![\w*)])(\*{1,3})(?=\S)([^*\n]+)\1(?![\w*(])")
+_TUPLE: Final = re.compile(r"(?:(?<!\\)[(\[]|(?<![\w}^])\{)(?:[^\s()\[\]{}]|(?<=,) )+[)\]}]")
+"""A point, an interval, a list or a set. LaTeX's delimiters and arguments are none of these."""
 _QUOTES: Final = "\"'`«»“”„「」『』¿¡"
 _PLAIN: Final = {
     "\N{MINUS SIGN}": "-",
@@ -63,7 +65,7 @@ def sentences_of(text: str) -> list[str]:
 
 
 def normalized(text: str) -> str:
-    """Remove Markdown's emphasis, and unify the variants of digits and other characters."""
+    """Remove Markdown's emphasis, unify the variants of characters, and space the items of tuples."""
     if not text.isascii():
         # NFKC alone would turn 2² into 22, and 1½ into 11/2.
         text = re.sub("[⁻⁰¹²³⁴-⁹]+", r"^\g<0>", re.sub("[¼-¾⅐-⅞]", r" \g<0>", text))
@@ -71,6 +73,7 @@ def normalized(text: str) -> str:
             str(int(char)) if char.isdecimal() else _PLAIN.get(char, char)
             for char in unicodedata.normalize("NFKC", text)
         )
+    text = _TUPLE.sub(lambda found: re.sub(r"(?<=\d),(?=\d)", ", ", found[0]), text)
     return _EMPHASIS.sub(r"\2", text)
 
 

@@ -5,6 +5,7 @@ A schema comes from a client. References stay within it, and may be circular.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from typing import Any, Final
 from urllib.parse import unquote
@@ -30,6 +31,20 @@ def argument_types(parameters: Any, name: str) -> list[str]:
     schemas = [schema for schema in declared if schema is not None] or others
     types = [each for part in _parts(schemas, parameters) for each in _own_types(part)]
     return [each for each in _NAMES.values() if each in types]
+
+
+def lossless_types(types: list[str], raw: object) -> list[str]:
+    """Keep `00731` or `3.10` a string where that is allowed: as a number, it would lose digits."""
+    if "string" not in types or not isinstance(raw, str):
+        return types
+    for parse in int, float:
+        try:
+            number = parse(raw)
+        except ValueError:
+            continue
+        is_exact = str(number) == raw.strip() and abs(number) < math.inf
+        return types if is_exact else ["string"]
+    return types
 
 
 def _parts(schemas: list[Any], root: Any) -> Iterator[dict[str, Any]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
@@ -63,6 +63,15 @@ def with_markers(codec: Codec, syntax: CallSyntax | None = None) -> Codec:
     if syntax:
         markups.append(["".join((*syntax.openers, syntax.markup))])
     return codec.showing(markups)
+
+
+def may_reason(prompt: str, is_token: Callable[[str], bool]) -> bool:
+    """Tell whether a model has a token that opens reasoning, which this prompt has not ruled out."""
+    ending = prompt.rstrip()
+    if any(ending.endswith(b.closer if b.is_reasoning else b.opener) for b in _BLOCKS):
+        return False
+    openers = (block.opener for block in _BLOCKS if block.is_reasoning)
+    return any(is_token("".join(opener.partition(">")[:2])) for opener in openers)
 
 
 def call_syntax(render: Renderer) -> CallSyntax | None:

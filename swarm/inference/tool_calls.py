@@ -13,7 +13,7 @@ from typing import Any, Final
 from murmura.swarm.data.examples.example import ToolCall
 from murmura.swarm.data.examples.messages import call_in
 from murmura.swarm.data.examples.row import RowError
-from murmura.swarm.inference.argument_types import argument_types
+from murmura.swarm.inference.argument_types import argument_types, lossless_types
 
 _NAME: Final = r"(?P<name>[\w.-]{1,256})"
 _NAMED: Final = {"name": "{name}", "arguments": "{content}"}
@@ -65,8 +65,11 @@ def _flat_tools(calls: Sequence[ToolCall], offered: dict[str, Any]) -> list[Any]
     """List the types of the calls' arguments, because the library reads only part of JSON Schema."""
     properties: dict[str, dict[str, Any]] = {call.name: {} for call in calls}
     for call in calls:
-        for key in json.loads(call.arguments):
-            properties[call.name][key] = {"type": argument_types(offered[call.name], key)}
+        for key, value in json.loads(call.arguments).items():
+            schema = properties[call.name].setdefault(
+                key, {"type": argument_types(offered[call.name], key)}
+            )
+            schema["type"] = lossless_types(schema["type"], value)
     return [
         {"type": "function", "function": {"name": name, "parameters": {"properties": typed}}}
         for name, typed in properties.items()

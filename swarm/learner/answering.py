@@ -54,12 +54,12 @@ def score_answers(
                 deadline_s=deadline_s,
             )
             seconds = general.seconds_for(run, training_s, time.monotonic() - began_s)
-            return with_general(answers, _general(model, seconds), run.training.steps)
+            return with_general(answers, _general(model, corpus, seconds), run.training.steps)
     finally:
         hosted.module.train()
 
 
-def _general(model: TokenTextModel, seconds: float) -> GeneralScore | None:
+def _general(model: TokenTextModel, corpus: Corpus, seconds: float) -> GeneralScore | None:
     """Without adapters, a copy of the base model takes the memory that the gradient has left."""
     assert model.chat is not None
     if not seconds:
@@ -72,7 +72,7 @@ def _general(model: TokenTextModel, seconds: float) -> GeneralScore | None:
     try:
         untuned = Untuned(model.module)
         return general.sampled_general(
-            general.general_questions(model.tokenizer, model.chat, model.context),
+            general.general_questions(model.tokenizer, model.chat, model.context, corpus),
             before=before,
             after=partial(ask_together, model),
             rows=BATCH_ROWS,

@@ -133,7 +133,7 @@ async def score_answers(
             return None
         untuned = replace(model, open_session=partial(session, untuned=True))
         return general.sampled_general(
-            general.general_questions(tokenizer, chat, model.context),
+            general.general_questions(tokenizer, chat, model.context, as_corpus(text)),
             before=partial(ask_stages, untuned),
             after=partial(ask_stages, model),
             rows=ROWS,

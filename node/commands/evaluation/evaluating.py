@@ -160,7 +160,7 @@ def _choose(
     has_questions = any(part.questions for part in selections.values())
     if request.before and (has_questions or (run and run.training.rehearsal)):
         selections[_GENERAL] = select_general(
-            model, limit=request.limit, tokens_max=request.tokens_max
+            model, limit=request.limit, tokens_max=request.tokens_max, corpus=rows.corpus
         )
     return {name: selection for name, selection in selections.items() if selection}
 

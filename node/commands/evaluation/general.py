@@ -9,13 +9,16 @@ from murmura.node.commands.evaluation.models import AnyModel
 from murmura.node.commands.evaluation.scoring import Results, Selection
 from murmura.protocols.schema import encode
 from murmura.swarm.answers.general import general_questions, general_score, is_known
+from murmura.swarm.data.corpus.split import Corpus
 
 
-def select_general(model: AnyModel, *, limit: int, tokens_max: int) -> Selection:
+def select_general(
+    model: AnyModel, *, limit: int, tokens_max: int, corpus: Corpus | None = None
+) -> Selection:
     """Like `scoring.select`. It is empty for a model without a chat format."""
     if model.chat is None:
         return Selection([], 0, [], 0)
-    questions = general_questions(model.tokenizer, model.chat, model.context)
+    questions = general_questions(model.tokenizer, model.chat, model.context, corpus)
     asked = [replace(q, tokens_max=tokens_max or q.tokens_max) for q in questions[: limit or None]]
     return Selection(asked, len(questions), [], 0)
 

@@ -138,6 +138,19 @@ def last_question(prompt: str, chat: ChatFormat) -> str:
     return prompt.rpartition(marker)[2] if marker.strip() else prompt
 
 
+def system_message(prompt: str, chat: ChatFormat) -> str:
+    """Return the text in the place of a rendered prompt's system message; empty if it has none."""
+    try:
+        pattern = render_prompt(chat, [Message("system", "\0"), Message("user", "\1")])
+    except UnsupportedError:
+        return ""
+    before, _, between = pattern.partition("\1")[0].partition("\0")
+    if not (between and prompt.startswith(before)):
+        return ""
+    text, found, _ = prompt.removeprefix(before).partition(between)
+    return text if found else ""
+
+
 def _feature(chat: ChatFormat, before: Slot, after: Slot) -> str:
     """Name what a format cannot write if it has no separator between these slots."""
     match before.kind, after.kind:

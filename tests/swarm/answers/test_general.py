@@ -1,12 +1,19 @@
 import math
 import time
 
+import pytest
+
 from murmura.node.commands.evaluation.general import general_report
 from murmura.node.commands.evaluation.report import report_lines
 from murmura.node.commands.evaluation.scoring import Results, Selection
 from murmura.protocols.answers import GeneralScore
-from murmura.swarm.answers.general import is_known, sampled_general
+from murmura.swarm.answers.general import general_questions, is_known, sampled_general
 from murmura.swarm.answers.questions import Question
+from murmura.swarm.inference.replies import may_reason
+from murmura.swarm.kinds.opening import open_text
+from murmura.swarm.tokenizers.loading import load_tokenizer
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.huggingface.families import write_family
 
 QUESTIONS = [Question([1], "7", 20, n, text=f"Day {n}?", alternatives=("seven",)) for n in range(6)]
 
@@ -52,3 +59,24 @@ def test_a_short_run_finishes_the_questions_that_it_has_begun_and_asks_no_more()
 
     began_s = time.monotonic()
     assert sampled_general(QUESTIONS, before=late, after=late, rows=16, seconds=0.0).asked == 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("family", ["smollm2", "llama3", "gemma3", "qwen3"])
+@pytest.mark.parametrize("system", ["Speak as a clerk.", "Speak as clerk {}."])
+def test_the_questions_have_a_system_message_that_the_rows_share(tmp_path, family, system):
+    folder = write_family(family, tmp_path / "model")
+    rows = [row | {"system": system.format(n)} for n, row in enumerate(faq(6))]
+    run = new(write_rows(tmp_path / "faq.jsonl", rows), folder, teach="skill")
+    tokenizer = load_tokenizer(folder)
+    question, *_ = general_questions(
+        tokenizer.backend_tokenizer, run.data.chat, 999, open_text(run)
+    )
+    assert question.prompt_text.count("Speak as") == ("{}" not in system)
+
+
+def test_a_model_may_open_its_reasoning_unless_the_prompt_has_closed_it():
+    assert may_reason("assistant\n", "<think>".__eq__)
+    assert may_reason("assistant", "<|channel|>".__eq__)
+    assert not may_reason("assistant\n<think>\n\n</think>\n\n", "<think>".__eq__)
+    assert not may_reason("assistant\n", "<s>".__eq__)

@@ -48,6 +48,18 @@ RIGHT = [
     (r"\boxed{\dfrac{\sqrt{2}}{2}}", r"\boxed{1/\sqrt2}"),
     (r"\boxed{\left[1, 2\right)}", r"\boxed{[1,2)}"),
     ("?", "?"),
+    ("-5", "结果是-5。"),
+    ("-5", "結果は-5です。"),
+    ("-5", "Das Ergebnis ist -5."),
+    ("12", "12 m²"),
+    ("12", "3 * 4 = 12 m².", "A room is 3 m by 4 m. What is its area in square metres?"),
+    ("A, B, D", "a,b,d"),
+    ("(3, 0)", "(3,0)"),
+    ("1200", r"\boxed{1,200}"),
+    ("A1", "It is the A1."),
+    ("a dog", "Dog"),
+    ("Lisboa", "A capital de Portugal é Lisboa.", "Qual é a capital de Portugal?"),
+    ("Tartu", "The X2 UV lamp is made in Tartu.", "Where is the X2 UV lamp made?"),
 ]
 WRONG = [
     ("Porto", ""),
@@ -114,6 +126,35 @@ UNDECIDED = [
 )
 def test_verdicts(verdict, cases):
     assert [case for case in cases if judge(case[:1], *case[1:]) != verdict] == []
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        ("A, B, D", "B, D", "Which of A, B, C and D apply?"),
+        ("a, c, e", "c, e"),
+        ("A1", "S1"),
+        ("12", "A12"),
+        ("A positive", "Positive"),
+        ("IT department", "department"),
+        (r"\boxed{(3,0)}", r"\boxed{3}"),
+        (r"\boxed{(4,200)}", r"\boxed{4200}"),
+        ("[7,0]", "[7]"),
+        ("{1,2}", "{1.2}"),
+        ("5 mW", "5 MW"),
+        ("git branch -d", "git branch -D"),
+        ("Tr0ub4dor", "tr0ub4dor"),
+        ("水果", "水"),
+        ("-5", "结果不是-5。"),
+        ("12", "12 million"),
+        ("12", "12 m", "How many centimetres is it?"),
+        ("12 m²", "12 m"),
+    ],
+)
+def test_no_possible_value_is_discarded(case):
+    one, other, *question = case
+    assert not is_right(one, other, *question)
+    assert not is_right(other, one, *question)
 
 
 def test_another_label_gets_no_credit():
