@@ -1,6 +1,7 @@
 """What `murmura train` and `murmura join` decide before a node starts."""
 
 import io
+import os
 import re
 from pathlib import Path
 from types import SimpleNamespace
@@ -77,6 +78,12 @@ def test_train_passes_each_option_to_the_run_or_the_node(start, monkeypatch, cap
     again = start(*words, "--lr", "4e-3", "--threads", "2", "--no-page")
     assert (again.config.run, again.config.page) == (config.run, False)
     assert start(*words, "--lr", "0.002").run.optimizer.lr == 0.002
+
+
+def test_spinning_is_off_before_creating_a_run_can_load_torch(start, monkeypatch):
+    monkeypatch.delenv("OMP_WAIT_POLICY", raising=False)
+    assert start("train", "missing.csv").code == exit_codes.CONFIG
+    assert os.environ["OMP_WAIT_POLICY"] == "PASSIVE"
 
 
 def test_run_reads_the_column_that_it_is_given(start):

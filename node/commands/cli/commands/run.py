@@ -29,6 +29,7 @@ from murmura.node.machine.host.logs import flush_all, set_up_terminal
 from murmura.node.machine.host.screen import Screen
 from murmura.protocols.invite import is_invite
 from murmura.protocols.run import RunSpec
+from murmura.swarm.hosting.threads import disable_spinning
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -43,6 +44,8 @@ class Launcher:
 
     @classmethod
     def current(cls) -> Launcher:
+        """Call it first: creating a run or checking a model may load torch before the daemon does."""
+        disable_spinning()
         return click.get_current_context().find_object(cls) or cls(os.environ, _launch)
 
     def is_restart(self, effective: EffectiveSettings) -> bool:
@@ -204,8 +207,8 @@ def command(
         flags["join"] = flags.pop("run")
     effective = load_settings(flags, config_file)
     reading_options(effective.config)
-    effective = with_local_model(effective)
     launcher = Launcher.current()
+    effective = with_local_model(effective)
     if is_restart := launcher.is_restart(effective):  # the files may have changed meanwhile
         if text and not (effective.config.run or effective.config.join):
             effective = without_reading_options(effective)  # those of own data are stored
