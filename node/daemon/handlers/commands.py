@@ -140,6 +140,7 @@ class _Commands:
             "relay_addresses": list(invite.relay.at.addresses) if invite.relay else [],
             "secret": invite.is_secret,
             "command": command.text(invite.to_text()),
+            "join_command": command.short_text(invite.to_text()),
             "note": command.note or None,
         }
 

@@ -38,6 +38,8 @@ class LiveSettings:
         self._started = replace(effective, config=self._config)
         is_divided = division and division.siblings
         self._fixed = _SIZING | _TRAFFIC if is_divided else _SIZING
+        if participation.skip_reason:  # a start decides whether the run is within the allowance
+            self._fixed |= {"traffic_gb_month"}
 
     def commands(self) -> dict[str, Handler]:
         return {"settings": self._settings, "configure": self._configure}

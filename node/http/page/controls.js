@@ -62,7 +62,7 @@ form.onsubmit = (event) => {
 byId("inviting").ontoggle = () => {
   byId("invite").textContent = "";
   if (byId("inviting").open) report(byId("invited"), async () => {
-    const { command, note, secret } = await act("invite");
+    const { join_command: command, note, secret } = await act("invite");
     byId("invite").textContent = command;
     return `Run this on the other machine${note ? `; ${note}` : ""}.${secret ? " It is a secret, so send it privately." : ""}`;
   });

@@ -56,6 +56,6 @@ def test_a_lender_acts_through_the_page(opened, tmp_path_factory):
         invite = node.json("invite")["invite"]
         assert invite not in page.content()
         page.click("#inviting summary")
-        assert invite in page.inner_text("#invite:not(:empty)")
+        assert page.inner_text("#invite:not(:empty)") == f"murmura join {invite}"
         assert page.evaluate("document.documentElement.scrollWidth") <= 360
         assert secret not in node.daemon.log.read_text()

@@ -89,3 +89,17 @@ def test_limits_reach_the_running_node(tmp_path):
             assert node.machine.lifecycle.starts_again
 
     trio.run(main)
+
+
+def test_a_follower_reconsiders_a_skipped_run_with_a_new_allowance(tmp_path):
+    async def main():
+        async with open_world(tmp_path) as world:
+            node = await world.node("n", run=world.run_file())
+            node.skip_reason = "the download exceeds the allowance"
+            effective = make_startup(tmp_path / "n", run=world.run_file()).effective
+            await LiveSettings(node, effective, None).commands()["configure"](
+                {"traffic_gb_month": "9"}
+            )
+            assert node.machine.lifecycle.starts_again
+
+    trio.run(main)
