@@ -189,6 +189,8 @@ SKIP_MAX: Final = 4096
 class ColumnsSpec:
     """`[data.columns]`: the columns that form a conversation, if their names are not recognized."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("choices",)
+
     prompt: Annotated[tuple[_Column, ...], Size(0, 16)] = ()
     """Joined with blank lines to form the user's message."""
     answer: _Column = ""
@@ -197,6 +199,8 @@ class ColumnsSpec:
     """The column with the system message."""
     messages: _Column = ""
     """The column with a list of messages."""
+    choices: Annotated[tuple[_Column, ...], Size(0, 16)] = ()
+    """The options that follow the prompt: one column with a list, or a column for each."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

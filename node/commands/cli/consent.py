@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import shlex
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 
 import click
 import psutil
 
+from murmura.node.commands.cli.options import can_ask
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.machine.host.hints import complete_hints
@@ -136,10 +136,6 @@ def _new_run_command(effective: EffectiveSettings, options: Sequence[str]) -> st
     words = ["murmura run", shlex.quote(shown(effective.config.data or "PATH")), *options]
     words += [f'--{key} ""' for key in ("join", "run") if effective.setting(key).is_configured]
     return f"`{' '.join(words)}`"
-
-
-def can_ask() -> bool:
-    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
 
 
 def _is_in_login_session() -> bool:

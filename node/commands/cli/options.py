@@ -6,6 +6,7 @@ import functools
 import json
 import math
 import re
+import sys
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -162,6 +163,19 @@ def dataset_options(function: F) -> F:
         help="Column with the user's message. Repeat it to join several columns.",
     )
     return text_options(prompt(function))
+
+
+def confirming() -> Callable[[str], bool | None]:
+    """Return a function that asks each question once, or returns None without a terminal."""
+
+    def confirm(question: str) -> bool | None:
+        return click.confirm(question, default=None, err=True) if can_ask() else None
+
+    return functools.cache(confirm)
+
+
+def can_ask() -> bool:
+    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
 
 
 def print_json(data: Any) -> None:

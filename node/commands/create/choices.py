@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field, fields, replace
 from typing import Final, Literal
 
@@ -77,6 +78,8 @@ class Choices:
 
     node: NodeConfig | None = field(default=None, compare=False)
     """The node that will start the run, if its settings are not the stored ones."""
+    confirm: Callable[[str], bool | None] = field(default=lambda question: None, compare=False)
+    """Asks the user; returns None without a terminal."""
     may_add_stages: bool = field(default=False, compare=False)
     """Split a model that fits on no single machine, instead of refusing it."""
 

@@ -14,6 +14,7 @@ from murmura.node.commands.create.findings import Dataset
 from murmura.node.commands.create.hub import data_on_disk
 from murmura.node.commands.create.own_data import context_for_members, own_table
 from murmura.node.commands.create.rehearsal import rehearsal_for
+from murmura.node.commands.create.task import with_task
 from murmura.node.errors import ConfigError
 from murmura.protocols.run import ExamplesSpec
 from murmura.protocols.schema import SchemaError, decode
@@ -40,10 +41,13 @@ def survey_examples(
     pattern = Path(place).expanduser().absolute()
     limits = model.limits if model else Limits(conversation=0, text=choices.context or CONTEXT)
     has_weights = model is not None and model.has_weights
+    options = with_task(
+        reading_options(str(pattern), choices), choices, say, has_weights=has_weights
+    )
     report = Report()
     try:
         found = survey(
-            reading_options(str(pattern), choices),
+            options,
             model.spec if model else None,
             limits,
             report,

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from murmura.node.commands.evaluation import models
 from murmura.node.commands.evaluation.general import general_report, select_general
+from murmura.node.commands.evaluation.labels import label_scores
 from murmura.node.commands.evaluation.rows import Rows, file_rows, run_rows
 from murmura.node.commands.evaluation.scoring import (
     Results,
@@ -248,7 +249,7 @@ def _report(
                 **_loss(tuned, ""),
                 **_loss(untuned, "_before"),
             }
-    return report
+    return report | {"labels": label_scores(report["rows"])}
 
 
 def _judged(

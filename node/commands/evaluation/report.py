@@ -44,6 +44,8 @@ def report_lines(result: Mapping[str, Any]) -> Iterator[str]:
     for row in table:
         cells = (cell.ljust(width) for cell, width in zip(row, widths, strict=True) if width)
         yield "   ".join(cells).rstrip()
+    for split, score in result.get("labels", {}).items():
+        yield from _labels(LABELS[split], score)
     if any(s["asked"] < s["rows"] for s in result["answers"].values()):
         yield "Not all rows were asked; `murmura eval --limit 0` sets no limit."
     if experts := result.get("experts"):
@@ -71,6 +73,16 @@ def _missed(rows: Sequence[Mapping[str, Any]]) -> Iterator[str]:
         yield f"and {counted(more, 'more ' + LABELS[rows[0]['split']] + ' row')}; --json has all"
     if rows:
         yield ""
+
+
+def _labels(split: str, score: Mapping[str, Any]) -> Iterator[str]:
+    yield (
+        f"Accuracy on {split} rows: {score['accuracy']:.1%}; always answering"
+        f' "{one_line(score["majority"])}" gives {score["majority_accuracy"]:.1%}'
+    )
+    for each in score["confusions"]:
+        pair = f'"{one_line(each["expected"])}" taken for "{one_line(each["answer"])}"'
+        yield f"  {pair}: {counted(each['rows'], 'row')}"
 
 
 def _lost(rows: Sequence[Mapping[str, Any]]) -> Iterator[str]:

@@ -19,6 +19,7 @@ from murmura.swarm.data.corpus.origins import Origins
 from murmura.swarm.data.corpus.own import tokenize_files
 from murmura.swarm.data.corpus.split import Corpus, Sequences, split_store
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.examples.reading import with_certain_task
 from murmura.swarm.data.examples.report import Report
 from murmura.swarm.kinds.opening import open_rows
 
@@ -76,6 +77,7 @@ def file_rows(
       trained: the run's data, to which the rows are compared.
     """
     *likely, last = _readings(files, run)
+    last = with_certain_task(last) if tokenizing.chat else last
     for reading in likely:
         with suppress(DataError):
             return _read(reading, tokenizing, trained, say)

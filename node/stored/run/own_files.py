@@ -14,7 +14,7 @@ from murmura.node.machine.host.files import write_atomically
 from murmura.node.machine.host.paths import KEPT_RUN
 from murmura.node.stored.run_file.reading import data_place
 from murmura.protocols.run import OwnDataSpec, RunSpec
-from murmura.protocols.run.data import LocalFiles
+from murmura.protocols.run.data import ColumnsSpec, LocalFiles
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.places import files_of, ordered, taken_literally
@@ -55,6 +55,12 @@ def with_own_files(run: RunSpec, config: NodeConfig, folder: Path) -> RunSpec:
     if files is None and not has_run_file and stored.pattern == place:
         files = stored
     files = LocalFiles(**_keys(files or data) | {"pattern": place})
+    if stored.pattern != place and not has_run_file and data.chat:  # new data
+        from murmura.swarm.data.examples.reading import with_certain_task
+
+        files = with_certain_task(files)
+    elif stored.pattern == place and not files.column and files.columns == ColumnsSpec():
+        files = replace(files, columns=stored.columns)
     write_atomically(folder / _FILE, json.dumps(encode(files)).encode())
     with suppress(NodeError):  # a full disk must not keep the node from starting
         write_atomically(folder / _NAMES, json.dumps({place: _names(place)}).encode())

@@ -40,7 +40,7 @@ def csv_rows(stream: TextIO, layouts: Layouts) -> Iterator[Row]:
     candidates.sort(key=lambda item: (item[0], -len(item[2])))
     index, delimiter, header = candidates[_find_header([item[2] for item in candidates], layouts)]
     names = _names(header)
-    if not layouts.of_header(names):
+    if layouts.is_required and not layouts.of_header(names):
         raise layouts.mismatch(names)
     body = enumerate(chain(head[index + 1 :], lines), index + 2)
     for number, cells in _records(body, delimiter):

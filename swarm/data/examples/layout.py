@@ -11,7 +11,7 @@ from typing import Any, Final
 from murmura.protocols.run.data import ColumnsSpec
 from murmura.swarm.data.errors import UnreadableError
 from murmura.swarm.data.examples.report import listed
-from murmura.swarm.data.examples.row import is_missing
+from murmura.swarm.data.examples.row import is_missing, text_of
 
 # Names are in the form that `key_of` returns, in order of preference.
 _MESSAGES: Final = ("messages", "conversations", "conversation")
@@ -60,14 +60,40 @@ class _Header:
 
 
 class Layouts:
-    """Finds layouts, given the columns that the user named for plain text or conversations."""
+    """Finds layouts, given the columns that the user named for plain text or conversations.
 
-    def __init__(self, text: str, columns: ColumnsSpec) -> None:
+    Args:
+      is_required: a table without a layout is an error.
+    """
+
+    def __init__(self, text: str, columns: ColumnsSpec, *, is_required: bool = True) -> None:
+        self.is_required = is_required
+        self._choices = ", ".join(columns.choices)
         self._text = text
         self._columns = columns
         named = (*columns.prompt, columns.answer, columns.system, columns.messages)
         self.named = [text] if text else [name for name in named if name]
         self.of_header = functools.lru_cache(maxsize=16)(self._of_header)
+
+    def reshaped(self, cells: dict[str, Any]) -> dict[str, Any]:
+        """Unpack named fields such as `translation.en`, and gather the options in one list."""
+        parts = {name: name.partition(".") for name in self.named if name not in cells}
+        fields = {
+            name: cells[outer][inner]
+            for name, (outer, _, inner) in parts.items()
+            if isinstance(cells.get(outer), dict) and inner in cells[outer]
+        }
+        replaced = {parts[name][0] for name in fields}
+        if len(options := self._columns.choices) > 1 and options[0] in cells:
+            texts = [text_of(cells.get(name)) for name in options]
+            while texts and not texts[-1]:
+                texts.pop()
+            fields[self._choices] = texts
+            replaced.update(options)
+            answer = text_of(cells.get(self._columns.answer))
+            if len(answer) == 1 and answer.islower() and answer not in texts:
+                fields[self._columns.answer] = answer.upper()
+        return {name: cell for name, cell in cells.items() if name not in replaced} | fields
 
     def of_row(self, cells: Mapping[str, Any]) -> Layout | None:
         """Prefer the filled columns: a table that mixes layouts pads its rows with nulls."""
@@ -77,7 +103,8 @@ class Layouts:
     def mismatch(self, names: Iterable[str]) -> UnreadableError:
         """Return the error for a table whose columns have no layout."""
         names = [name for name in names if name]
-        missing = [name for name in self.named if not _Header(names).find(key_of(name))]
+        named = (*self.named, *self._columns.choices)
+        missing = [name for name in named if not _Header(names).find(key_of(name))]
         wanted = repr(missing[0]) if missing else "'text', 'messages', or 'question' with 'answer'"
         return UnreadableError(
             f"has no column {wanted}; it has {listed(names) or 'none'}. Select plain text with"
@@ -94,6 +121,10 @@ class Layouts:
             return Layout(text=named[self._text])
         layout = _recognized(_Header(name for name in names if name not in named.values()))
         layout = self._overridden(layout, named)
+        if self._choices and self._choices in names:
+            layout = replace(layout, choices=self._choices)
+        elif not set(self._columns.choices) <= set(names):
+            return None
         if layout.messages or layout.preference or (layout.prompt and layout.answer):
             return layout
         text = header.find("text")

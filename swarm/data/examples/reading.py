@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
-from itertools import chain
+from itertools import chain, islice
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from murmura.protocols.run.data import ColumnsSpec, ExamplesSpec, LocalFiles
 from murmura.protocols.shown import shown
@@ -23,11 +23,20 @@ from murmura.swarm.data.examples.prepared import line_of, parse_line
 from murmura.swarm.data.examples.report import Report, listed
 from murmura.swarm.data.examples.row import Row, RowError, text_of
 from murmura.swarm.data.examples.selection import EVERYTHING, Selection, is_run_file, select
-from murmura.swarm.data.examples.splits import Split, split_mentioned, split_named, suffix_of
+from murmura.swarm.data.examples.splits import (
+    TABLES,
+    Split,
+    split_mentioned,
+    split_named,
+    suffix_of,
+)
+from murmura.swarm.data.examples.tasks import guess_task
 from murmura.swarm.data.parser_process import Parser
 from murmura.swarm.data.places import files_of, ordered, taken_literally
 from murmura.swarm.data.tables import ROWS_WITHOUT
 
+_SAMPLED_FILES: Final = 16
+_SAMPLED_ROWS: Final = 200
 _HELD_OUT: Final = ("validation", "test")
 _ALL: Final = "use everything with `murmura new PATH --split all`"
 _PURPOSES: Final = {
@@ -72,6 +81,31 @@ def read_records(
             ". ".join(report.omissions()) or f"all rows are in validation or test splits; {_ALL}"
         )
         raise DataError(f"no training examples were found at {shown(place)}: {causes}")
+
+
+def sample_rows(spec: ExamplesSpec | LocalFiles) -> list[dict[str, Any]]:
+    """Return the first rows of some of the tables. Any error is left for `read_records` to report."""
+    layouts = Layouts("", ColumnsSpec(), is_required=False)
+    rows: list[dict[str, Any]] = []
+    with suppress(DataError, OSError), Parser() as parser:
+        paths = dict(ordered(files_of(taken_literally(spec.pattern))))
+        card = paths.get(CARD) if len(paths) > 1 else None
+        selection = select(list(paths), card, spec.subset, spec.train_split)
+        files = _files_to_read(spec.pattern, paths, selection, Report())
+        tables = [name for name in files if suffix_of(name) in TABLES]
+        for name in tables[:: 1 + len(tables) // _SAMPLED_FILES]:
+            items = read_file(paths[name], parser, layouts, spec.encoding)
+            with suppress(UnreadableError), closing(items):
+                rows += (row.cells for row in islice(items, _SAMPLED_ROWS) if isinstance(row, Row))
+    return rows
+
+
+def with_certain_task(files: LocalFiles) -> LocalFiles:
+    """Name the columns of a table whose task is beyond doubt, unless the user has named some."""
+    if files.column or files.columns not in (None, ColumnsSpec()):
+        return files
+    task = guess_task(sample_rows(files))
+    return replace(files, columns=task.columns) if task and task.is_certain else files
 
 
 def _files_to_read(
@@ -155,8 +189,9 @@ class _Reader:
                     excluded = item.section
                     self._report.skip_file(f"{excluded!r} in {name}", "is not the card's field")
             else:
-                layout = self._layouts.of_row(item.cells)
-                yield standardized(item, layout) if layout else item
+                row = replace(item, cells=self._layouts.reshaped(item.cells))
+                layout = self._layouts.of_row(row.cells)
+                yield standardized(row, layout) if layout else row
 
     def _find_start(
         self, content: Iterator[Row | Passage]

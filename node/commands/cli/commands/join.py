@@ -11,8 +11,9 @@ import click
 from murmura.node.commands.cli import lending
 from murmura.node.commands.cli.commands.run import Launcher, selected_run, with_local_model
 from murmura.node.commands.cli.commands.service import read_typed_invite, start_service
-from murmura.node.commands.cli.consent import can_ask, choice_of, confirm_data
+from murmura.node.commands.cli.consent import choice_of, confirm_data
 from murmura.node.commands.cli.grouped import GroupedCommand, GroupedOption
+from murmura.node.commands.cli.options import can_ask
 from murmura.node.commands.cli.setting_options import (
     END,
     config_option,

@@ -14,6 +14,7 @@ from murmura.node.commands.cli.options import (
     MemorySizes,
     PeerIdType,
     Speeds,
+    confirming,
     dataset_options,
 )
 from murmura.node.commands.create.choices import DEFAULT_TOKENIZER, Choices
@@ -249,7 +250,7 @@ def command(*, text: str, **options: Any) -> None:
     """
     given = {name: value for name, value in options.items() if value is not None}
     try:
-        click.echo(run_file_for(text, **given), nl=False)
+        click.echo(run_file_for(text, confirm=confirming(), **given), nl=False)
     except ConflictError as error:
         raise click.UsageError(error.reason) from error
 

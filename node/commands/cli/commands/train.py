@@ -11,6 +11,7 @@ from murmura.node.commands.cli.changed_run import Stored
 from murmura.node.commands.cli.commands import new
 from murmura.node.commands.cli.commands.run import Launcher, selected_run
 from murmura.node.commands.cli.grouped import GroupedCommand, GroupedOption
+from murmura.node.commands.cli.options import confirming
 from murmura.node.commands.cli.setting_options import (
     END,
     RESTARTS,
@@ -113,7 +114,7 @@ def command(
     # Stored settings may describe a run to which this machine is lent.
     effective = implying(effective, run="", join="", data="", model="")
     effective = without_reading_options(effective).with_values("default", follow=False)
-    choices = Choices(**options, node=effective.config, may_add_stages=True)
+    choices = Choices(**options, node=effective.config, confirm=confirming(), may_add_stages=True)
     screen = Screen(may_redraw=not is_log_wanted(effective))
     launcher = Launcher.current()
     report: list[str] = []

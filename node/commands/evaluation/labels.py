@@ -1,0 +1,33 @@
+"""Puts the score of a classification into perspective."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+_LABEL_CHARACTERS_MAX: Final = 64
+_CONFUSIONS_MAX: Final = 5
+
+
+def label_scores(rows: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return each split's majority class and commonest confusions; nothing unless rows share labels."""
+    labels = {row["expected"] for row in rows}
+    if not 1 < len(labels) <= len(rows) / 2 or max(map(len, labels)) > _LABEL_CHARACTERS_MAX:
+        return {}
+    splits = dict.fromkeys(row["split"] for row in rows)
+    return {split: _score([row for row in rows if row["split"] == split]) for split in splits}
+
+
+def _score(rows: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    ((majority, count),) = Counter(row["expected"] for row in rows).most_common(1)
+    missed = Counter((row["expected"], row["answer"].strip()) for row in rows if not row["right"])
+    return {
+        "accuracy": 1 - missed.total() / len(rows),
+        "majority": majority,
+        "majority_accuracy": count / len(rows),
+        "confusions": [
+            {"expected": expected, "answer": answer, "rows": times}
+            for (expected, answer), times in missed.most_common(_CONFUSIONS_MAX)
+        ],
+    }
