@@ -21,8 +21,8 @@ from murmura.protocols.shown import shown_lines
 
 _GROUPS: Final = {
     "Train": {
-        "train": "Train a model on your data, alone or with friends.",
-        "join": "Lend this machine to a friend's run.",
+        "train": "Train a model on your data, alone or with others.",
+        "join": "Lend this machine to someone's run.",
         "run": "Start, join or resume a training run.",
         "new": "Generate a run file for your text.",
         "amend": "Change a run's length, learning rate, data or members.",
@@ -61,7 +61,7 @@ _GROUPS: Final = {
     },
     "Set up and troubleshoot": {
         "service": "Run the node in the background.",
-        "config": "Show or validate settings, run files and data.",
+        "config": "Show or change settings; check run files and data.",
         "doctor": "Diagnose problems with this machine and its network.",
         "bench": "Benchmark this machine for a run, or for a bug report.",
         "plan": "Estimate a run's time, memory and traffic in each mode.",

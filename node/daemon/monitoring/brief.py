@@ -172,11 +172,11 @@ def _invitation(participation: Participation, *, is_terminal: bool) -> Iterator[
     invite = participation.membership.invite(participation.machine.host.addresses())
     join = participation.join_command()
     is_reachable = invite.relay or any(map(is_open, invite.addresses))
-    where = "" if is_reachable else " in your network (others: `murmura help connecting`)"
+    where = "" if is_reachable else " in your network (elsewhere: `murmura help connecting`)"
     if invite.is_secret and not is_terminal:
-        yield complete_hints(f"`murmura invite` prints the command for friends{where}.")
+        yield complete_hints(f"`murmura invite` prints the invite for machines{where}.")
     else:
-        yield f"Friends{where} join with:"
+        yield f"Other machines{where} join with:"
         yield f"  {join.short_text(invite.to_text())}"
     audience = "private" if invite.is_secret else "public"
     yield f"The run is {audience}; {join.note}." if join.note else f"The run is {audience}."

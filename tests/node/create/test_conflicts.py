@@ -20,7 +20,7 @@ def refusal(flags, capsys):
 
 def test_the_options_are_the_fields_of_choices():
     options = {option.name for option in command.params} - {"text"}
-    assert options == {field.name for field in fields(Choices)}
+    assert options == {field.name for field in fields(Choices) if field.compare}
 
 
 def test_there_is_a_table_for_each_mode_that_declares_one():

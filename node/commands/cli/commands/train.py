@@ -103,7 +103,7 @@ def command(
     DATA is a file, a directory or a Hugging Face dataset. Without --model, a small new model
     learns to imitate it. The other options are chosen for the data and the machine.
 
-    The run is private, and friends join it with the command that is printed. Ctrl-C saves the
+    The run is private, and others join it with the command that is printed. Ctrl-C saves the
     progress, and the same command resumes.
     """
     _check_argument(place)
