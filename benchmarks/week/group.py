@@ -40,6 +40,7 @@ class Group:
         self.founder = world.node("a")
         self.members = [self.founder]
         """Those that have not left for good, oldest first. The first holds the owner's key."""
+        self.uses_join = False
         self.busy: set[Node] = set()
         """Members that an event is stopping or starting."""
         self.to_undo: list[tuple[Node, str]] = []
@@ -115,6 +116,7 @@ class Group:
             return None
         host = hosts[0]
         node = world.node(string.ascii_lowercase[len(world.nodes)])
+        node.verb = "join" if self.uses_join else "run"
         if host.name in world.internet.apart:
             world.internet.partition(node.name, *world.internet.apart)
         if not await self._join(node, host):

@@ -42,7 +42,7 @@ class Plan:
     """The member that runs a node on each of two devices."""
     has_questions: bool = False
     uses_join: bool = False
-    """The second member types `murmura join` instead of `murmura run`."""
+    """Members type `murmura join` instead of `murmura run`."""
 
 
 def plan_of(seed: int) -> Plan:
@@ -74,5 +74,5 @@ def plan_of(seed: int) -> Plan:
         progress,
         two_devices,
         has_questions,
-        uses_join=turn % 3 == 1,
+        uses_join=turn % 7 in (3, 4),
     )

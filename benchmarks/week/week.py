@@ -69,8 +69,7 @@ class _Week:
     async def _follow_plan(self) -> None:
         plan = self._plan
         group = self._group
-        if plan.uses_join:
-            group.members[1].verb = "join"
+        group.uses_join = plan.uses_join
         await group.start()
         for _ in group.run.kind.speeds[len(group.members) :]:
             await trio.sleep(_LATE_S)
