@@ -45,6 +45,8 @@ _FULL_RATE: Final = 1e-4
 """For `_RATE_STEPS` with 6 layers of width 768; benchmarks/README.md has the sweeps."""
 _RATE_STEPS: Final = 100
 _RATE_FACTOR_MAX: Final = 2.5
+_WARMED_STEPS_MIN: Final = 20
+"""A shorter run takes its first step at the peak rate, and has no time to recover from it."""
 
 
 def design(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Design:
@@ -132,7 +134,7 @@ def _optimizer(choices: Choices, found: Findings, model: HuggingFaceSpec, work: 
         # The rate grows with the square root of the batch, however long the run is.
         steps = min(steps, math.ceil(_LONG_RUN_STEPS * BATCH / work.batch))
     rate = _rate(model, steps, work.batch, found.data.teach) if found.has_weights else 1e-3
-    if choices.stages and found.has_weights and found.data.teach != "facts":
+    if choices.stages and model.lora and not model.mixture and found.data.teach != "facts":
         rate *= _few_steps_factor(choices, found, work)
     return {
         "lr": choices.lr or two_digits(rate),
@@ -141,7 +143,12 @@ def _optimizer(choices: Choices, found: Findings, model: HuggingFaceSpec, work: 
 
 
 def _few_steps_factor(choices: Choices, found: Findings, work: Work) -> float:
-    """A short pipeline takes fewer steps than a whole model would, so each must go further."""
+    """A short pipeline takes fewer steps than a whole model would, so each must go further.
+
+    This is measured only for the adapters of dense models. Those of a mixture overshoot.
+    """
+    if work.steps < _WARMED_STEPS_MIN:
+        return 1.0
     samples = work.steps * work.batch
     usual_steps = min(_RATE_STEPS, samples / _whole_model_batch(choices, found, samples))
     return min(_RATE_FACTOR_MAX, math.sqrt(max(1.0, usual_steps / work.steps)))
