@@ -33,6 +33,8 @@ Chunks: TypeAlias = Iterable[tuple[slice, Tensor]]
 _PROBE_ROUNDS: Final = 16
 """A probe is reused for this many rounds, so a test usually takes a single forward pass."""
 _BATCHES_MAX: Final = 1 << 20
+_VERDICT_ROWS: Final = 8
+"""Honest work often raises the loss of a row or two, most of all if their answers are short."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,12 +98,28 @@ class Scorer:
         """
         margin = SAME_DATA if strict else self._margin
         self._probe, batch = None, self._new_batch()
-        before = self._loss(self._outer.parameters, batch)
-        after = self._loss(self._stepped(fragment, mean), batch)
+        harm = self._harm(fragment, mean, own, margin, [batch])
+        if harm.mean and (batches := self._confirming(batch)):
+            return self._harm(fragment, mean, own, margin, batches)
+        return harm
+
+    def _confirming(self, batch: Batch) -> list[Batch]:
+        """Return new batches that must confirm a failed test, if this one is too small to decide."""
+        count = math.ceil(_VERDICT_ROWS / max(1, len(batch.x)))
+        return [self._new_batch() for _ in range(count)] if count > 1 else []
+
+    def _harm(
+        self, fragment: int, mean: Vector, own: Tensor, margin: Margin, batches: Sequence[Batch]
+    ) -> Harm:
+        def loss_of(parameters: Tensor) -> float:
+            return sum(self._loss(parameters, batch) for batch in batches) / len(batches)
+
+        before = loss_of(self._outer.parameters)
+        after = loss_of(self._stepped(fragment, mean))
         if not margin.is_exceeded(before, after):
             return Harm()
         # A loss spike that our own training shows as well is nobody's fault.
-        alone = self._loss(self._stepped(fragment, own), batch)
+        alone = loss_of(self._stepped(fragment, own))
         is_ours = OTHER_DATA.is_exceeded(before, alone) and alone >= after
         return Harm(mean=is_ours or not after <= alone + margin.nats, own=is_ours)
 
@@ -134,7 +152,11 @@ class Scorer:
 
     def is_worse(self, fragment: int, parameters: Tensor, margin: Margin) -> bool:
         """Tell whether other parameters of a fragment have a clearly higher loss than ours."""
-        return margin.is_exceeded(*self.losses({fragment: parameters}, batches=1))
+        batch = self._new_batch()
+        is_worse = margin.is_exceeded(*self.losses_on({fragment: parameters}, [batch]))
+        if is_worse and (batches := self._confirming(batch)):
+            return margin.is_exceeded(*self.losses_on({fragment: parameters}, batches))
+        return is_worse
 
     def losses(
         self, parameters: Mapping[int, Tensor], batches: int = CONTEST_BATCHES
