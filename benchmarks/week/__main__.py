@@ -48,6 +48,8 @@ def main() -> int:
         options.logs.mkdir(parents=True, exist_ok=True)
     seeds = options.only or range(options.first, options.first + options.seeds)
     chosen = [seed for seed in seeds if _mode_of(seed) in options.mode]
+    if not chosen:
+        parser.error("none of these seeds has that mode: raise --seeds")
     result = _play_all(chosen, options.jobs, options.logs, is_quiet=options.json)
     print(json.dumps(result | processor()))
     return 1 if result["failed_seeds"] else 0

@@ -144,7 +144,9 @@ class Group:
 
     async def end_exclusions(self) -> None:
         for node, line in tuple(self.to_undo):
-            is_done = node not in self.members or (await node.murmura(line)).code == 0
+            undoing = await node.murmura(line) if node in self.members else None
+            # Allowing a member also lifts its ban.
+            is_done = not undoing or undoing.code == 0 or "these settings already" in undoing.stderr
             if is_done and (node, line) in self.to_undo:
                 self.to_undo.remove((node, line))
 

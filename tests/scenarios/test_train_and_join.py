@@ -1,5 +1,6 @@
 """`murmura train` and `murmura join` on simulated machines."""
 
+import re
 import shutil
 from pathlib import Path
 from unittest import mock
@@ -134,5 +135,29 @@ def test_a_follower_skips_the_run_and_the_owner_learns_why(verb, lack):
         await world.until(lambda: "b reports: skipping this run" in owner.daemon.stdout)
         assert lack in friend.participation.skip_reason
         assert friend.status()["healthy"]
+
+    play(scenario)
+
+
+def test_changed_options_never_start_over_silently_and_the_advice_works():
+    async def scenario(world):
+        owner = world.node("a")
+        owner.verb = "train"
+        data = Run(world, KINDS["collective"]).write_data(owner)
+
+        async def train(options):
+            owner.start(f"{data} --context 16 {options}")
+            await world.until(lambda: not owner.is_running)
+            return owner.exit_code
+
+        assert await train("--tokens 256 --batch 4") == 0
+        assert await train("--tokens 256 --batch 2") == exit_codes.CONFIG
+        assert "amend" not in owner.daemon.stderr
+        assert await train("--tokens 1280 --batch 4") == exit_codes.CONFIG
+        await owner.output(re.search("`murmura (amend --steps 20.*?)`", owner.daemon.stderr)[1])
+        assert await train("--tokens 1280 --batch 4") == 0, owner.daemon
+        assert len(list(owner.state_dir.glob("runs/*"))) == 1
+        assert await train("--tokens 256 --batch 2 --start-over") == 0
+        assert len(list(Path().glob("*.safetensors"))) == 2
 
     play(scenario)

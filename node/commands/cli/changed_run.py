@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import math
 import shlex
 from collections.abc import Iterator
 from contextlib import suppress
@@ -84,6 +85,36 @@ def run_file_to_use(file: Path, new: RunSpec, paths: Paths, *, start_over: bool)
     what = "\n".join([f"{file} differs from {old}:", *lines])
     _explain(what, old, paths, "" if start_over else " ".join(amend), f"add this table to {file}")
     return file
+
+
+def run_file_for_options(file: Path, new: RunSpec, paths: Paths, *, start_over: bool) -> Path:
+    """Like `run_file_to_use`, for `murmura train`, whose options change many keys at once."""
+    is_known = new.run_id == last_run_of(paths) or Stored.of(paths, new.run_id)
+    if start_over or is_known or (old := next(_predecessors(file, new, paths), None)) is None:
+        return file
+    if (new.mode, new.model) != (old.run.mode, old.run.model) or new.data != old.run.data:
+        click.echo(shown_lines(f"This is a new run. It does not continue {old}."), err=True)
+        return file
+    steps = math.ceil(new.training.steps * new.training.batch / old.run.training.batch)
+    is_as_long = abs(steps - old.run.training.steps) <= 1
+    options = [] if is_as_long else [f"--steps {steps}"]
+    if new.optimizer.lr != old.run.optimizer.lr:
+        options.append(f"--lr {new.optimizer.lr:g}")
+    if old.run.amendment and not options:
+        click.echo(
+            "The amended run has this length and rate, and keeps its other settings.", err=True
+        )
+        return paths.kept_run(old.run.run_id)
+    advice = (
+        "the earlier command resumes it, and `murmura train DATA --start-over` starts a new run"
+    )
+    is_last = old.run.run_id == last_run_of(paths)
+    if options and is_last and old.run.security.owner_key and steps > old.step:
+        advice += (
+            f". To keep its weights and members, and change only the length and the rate:"
+            f" `murmura amend {' '.join(options)}`, then repeat this command"
+        )
+    raise ConfigError(f"these options differ from those of {old}", advice)
 
 
 def run_file_for_text(place: str, kept: Path, paths: Paths, *, start_over: bool) -> Path | None:

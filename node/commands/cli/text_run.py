@@ -7,7 +7,10 @@ from pathlib import Path
 
 import click
 
-from murmura.node.commands.cli.changed_run import run_file_for_text, run_file_to_use
+from murmura.node.commands.cli.changed_run import (
+    run_file_for_text,
+    run_file_to_use,
+)
 from murmura.node.commands.cli.setting_options import READING, implying
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.hub import hub_name, say_on_stderr
@@ -85,6 +88,7 @@ def on_generated_run(
     start_over: bool,
     meter: Meter | None,
     say: Callable[[str], None] = say_on_stderr,
+    compare: Callable[..., Path] = run_file_to_use,
 ) -> EffectiveSettings:
     """Select the run of this text and these choices, creating it the first time. Raises NodeError."""
     effective = without_reading_options(effective)
@@ -100,18 +104,22 @@ def on_generated_run(
     # Unless it was just replaced, it may be edited, or repeat a run that had its own file.
     if amended is None and before in (b"", file.read_bytes()):
         run = read_run_file(file, known=lambda _: True)
-        return unless_edited(effective, run, start_over=start_over)
+        return unless_edited(effective, run, start_over=start_over, compare=compare)
     return effective
 
 
 def unless_edited(
-    effective: EffectiveSettings, run: RunSpec, *, start_over: bool
+    effective: EffectiveSettings,
+    run: RunSpec,
+    *,
+    start_over: bool,
+    compare: Callable[..., Path] = run_file_to_use,
 ) -> EffectiveSettings:
     """Compare a run file with the run that has trained here. Raises NodeError."""
 
     config = effective.config
     given = Path(config.run).expanduser()
-    file = run_file_to_use(given, run, effective.paths, start_over=start_over)
+    file = compare(given, run, effective.paths, start_over=start_over)
     if file == given:
         return effective
     origin = effective.setting("run").origin

@@ -62,6 +62,8 @@ def survey_examples(
         ) from error
     for line in (*report.lines(), *summary_of(found)):
         say(line)
+    if (choices.column or any(choices.columns.values())) and not report.has_columns:
+        say("Warning: the options for columns have no effect, because no table was read")
     data = _dataset(found)
     if model is not None:
         data = replace(data, rehearsal=rehearsal_for(found, choices, model))

@@ -265,7 +265,7 @@ async def serve(
             lifecycle.drained()
             infrastructure.cancel_scope.cancel()
     if participation is not None:
-        _report_end(participation, aloud=opened is None)
+        _report_end(participation, aloud=opened is None, has_job=job is not None)
     return lifecycle.starts_again
 
 
@@ -276,7 +276,7 @@ async def _display(participation: Participation, job: Job | None, brief: Brief |
         await terminal.show(participation, stays=job is None or not job.exits)
 
 
-def _report_end(participation: Participation, *, aloud: bool) -> None:
+def _report_end(participation: Participation, *, aloud: bool, has_job: bool = False) -> None:
     """Say what is stored. Raises NodeError if the node has failed or lost state."""
     machine = participation.machine
     if machine.fatal is not None:
@@ -287,7 +287,7 @@ def _report_end(participation: Participation, *, aloud: bool) -> None:
     elif aloud:
         participation.checkpoints.require_written()
         line = complete_hints(terminal.checkpoint_line(participation))
-        log.info("stopped: %s", line, extra=logs.DETAIL)
+        log.info("stopped: %s", line, extra=logs.DETAIL if has_job else logs.DISPLAY)
 
 
 async def _start_http(

@@ -61,6 +61,16 @@ class Brief:
         view = present_view(participation)
         lines = [*(score_lines(view, participation.run) if view else ())]
         lines += (f"Warning: {shown(text)}" for text in participation.progress().warnings)
+        answers = participation.progress().answers
+        if (
+            answers
+            and answers.general
+            and answers.general.lost
+            and not participation.run.training.rehearsal
+        ):
+            lines.append(
+                "Tuning has cost general answers. `murmura train DATA --rehearse` protects them."
+            )
         config = participation.machine.config
         if config.host or config.train:
             lines += usage_lines(participation.run, self.export, is_online=self.stays)

@@ -95,6 +95,10 @@ class Report:
             if name in self._columns or len(self._columns) < _COLUMNS_MAX:
                 self._columns[name] = self._columns.get(name) or uses.get(column, "")
 
+    @property
+    def has_columns(self) -> bool:
+        return bool(self._columns)
+
     def omissions(self) -> list[str]:
         """Describe the rows and files that were left out."""
         lines = [

@@ -19,21 +19,23 @@ from murmura.swarm.data.examples.row import structured, text_of
 # Each pattern matches a whole name, in the form that `key_of` returns.
 _METADATA: Final = re.compile(
     r".*id|idx|ind(ex)?|unnamed\d*|.*(url|link|path|filename|(?<!candi)date|timestamp|hash|split)"
-    r"|(created|updated).*|time|year|authors?|user(name)?|licen[cs]e|lang(uage)?|meta(data)?|dump"
+    r"|(created|updated).*|time|year|authors?|user(name)?|licen[cs]e|lang(uage)?|meta(data)?|dump|.+(score|count)"
 )
 _TARGETS: Final = (
     "label(text|name)",
     "(gold|coarse)?labels?|class(index)?|sentiment|polarity|intent|emotion",
     "summary|highlights|abstract|tldr",
     "(target|output|answer|translated)(text|sentence)?|tgt|translation",
-    "(correct|best|gold|final)(answer|option|choice)?|cop|sql",
+    "(correct|best|gold|final)(answer|option|choice)?|answerkey|cop|sql",
 )
 """In order of preference."""
 _PERHAPS_TARGETS: Final = re.compile("category|categories|topic|rating|stars|tags?")
 _CONTEXT: Final = re.compile(
     r"body|article|story|paragraphs?|documents?|premise|(sql)?(context|schema)|table|text|content"
 )
-_COMMENTARY: Final = re.compile(r".*(expl?(anation)?|rationale|solution|answer|comment|note)s?")
+_COMMENTARY: Final = re.compile(
+    r".*(expl?(anation)?|rationale|solution|answer|comment|note|distractor)s?\d?"
+)
 _OPTION: Final = re.compile(r"(?:option|opt?|choice|answer|ending|sol)([a-j\d])|([a-j])")
 _LANGUAGE: Final = re.compile(
     r"(translation\.)[a-z]{2,7}|en|de|fr|es|pt|it|nl|pl|cs|ru|uk|tr|ar|hi|zh|ja|ko|vi|english|german"

@@ -91,6 +91,12 @@ def test_run_reads_the_column_that_it_is_given(start):
         assert start("run", "notes.csv", "--column", column).run.data.column == column
 
 
+def test_columns_are_not_silently_ignored_for_a_document(start, capsys):
+    Path("notes.txt").write_text("A line of a letter.\n" * 99)
+    start("train", "notes.txt", "--answer-column", "b")
+    assert "Warning: the options for columns have no effect" in capsys.readouterr().out
+
+
 def test_an_unusable_output_is_refused_before_the_data_is_read(start, capsys):
     assert start("train", "missing.csv", "-o", "notes.csv").code == exit_codes.CONFIG
     assert "is not an export" in capsys.readouterr().err

@@ -118,3 +118,5 @@ def test_a_short_pipeline_makes_up_for_its_fewer_steps_with_its_rate():
     )
     assert (alone.training.batch, staged.training.batch) == (1, 4)
     assert staged.optimizer.lr / alone.optimizer.lr == pytest.approx(2, rel=0.05)
+    unwarmed = draft_run(dataclasses.replace(whole, stages=2, tokens=32 * 512), FOUND).run()
+    assert unwarmed.optimizer.lr == alone.optimizer.lr

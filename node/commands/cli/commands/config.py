@@ -63,7 +63,11 @@ def change(*, key: str, value: str, as_json: bool, node: ChosenNode) -> None:
     loaded = node.settings()
     try:
         with node.connect() as client:
-            applies = "after a reload" if client.call("configure", **texts)["reloads"] else "now"
+            applies = (
+                "after the node restarts itself"
+                if client.call("configure", **texts)["reloads"]
+                else "now"
+            )
     except NotRunningError:
         make_private_dir(loaded.paths.state_dir)
         store_changes(loaded, values)

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import click
 
-from murmura.node.commands.cli.changed_run import Stored
+from murmura.node.commands.cli.changed_run import Stored, run_file_for_options
 from murmura.node.commands.cli.commands import new
 from murmura.node.commands.cli.commands.run import Launcher, selected_run
 from murmura.node.commands.cli.grouped import GroupedCommand, GroupedOption
@@ -60,7 +60,8 @@ _SUMMARY: Final = {
 
 
 @click.command(cls=GroupedCommand, params=list(_CHOICES.values()), summary=_SUMMARY)
-@click.argument("place", metavar="DATA")
+@click.argument("places", metavar="DATA", nargs=-1, required=True)
+@click.option("--join", hidden=True)
 @click.option(
     "-o",
     "--output",
@@ -90,7 +91,7 @@ _SUMMARY: Final = {
 @config_option
 def command(
     *,
-    place: str,
+    places: tuple[str, ...],
     output: str | None,
     stay: bool,
     node_name: str | None,
@@ -106,7 +107,9 @@ def command(
     The run is private, and others join it with the command that is printed. Ctrl-C saves the
     progress, and the same command resumes.
     """
-    _check_argument(place)
+    if flags.pop("join") or any(map(is_invite, (*places, flags["model"]))):
+        raise click.UsageError("to take part in another's run, use `murmura join INVITE`")
+    place = _only_place(places)
     IS_TRAIN.set(True)
     options = typed_options({key: flags.pop(key) for key in _CHOICES})
     options["model"] = hub_name(options["model"], "model")
@@ -150,11 +153,15 @@ def command(
     launcher.launch(effective, new_epoch=False, job=job, brief=brief)
 
 
-def _check_argument(place: str) -> None:
-    if is_invite(place):
-        raise click.UsageError("that is an invite: use `murmura join INVITE`")
+def _only_place(places: tuple[str, ...]) -> str:
+    place, *further = places
     if Path(place).suffix.lower() == ".toml":
         raise click.UsageError("that is a run file: use `murmura run FILE --private --export PATH`")
+    if further:
+        raise click.UsageError(
+            "pass one DATA, which may be a directory or a quoted glob, and the model with --model"
+        )
+    return place
 
 
 def _prepared(
@@ -175,7 +182,13 @@ def _prepared(
     try:
         with startup_meter(effective.config, effective.paths.state_dir) as meter, busy:
             effective = on_generated_run(
-                effective, place, choices, start_over=start_over, meter=meter, say=note
+                effective,
+                place,
+                choices,
+                start_over=start_over,
+                meter=meter,
+                say=note,
+                compare=run_file_for_options,
             )
     except ConflictError as error:
         raise click.UsageError(error.reason) from error
