@@ -22,7 +22,7 @@ def page() -> Iterator[str]:
     ]
     yield "\n".join([*header, *map(_feature_row, Feature)])
     yield (
-        "`murmura new` writes `gossip` runs only with `--own-data`, and pipelines only of Hugging"
+        "`murmura new` writes pipelines only of Hugging"
         " Face models. In `collective` mode, shards need a `recipe`, and some"
         " [features exclude each other](run-file.md#features-that-exclude-each-other)."
     )

@@ -56,7 +56,6 @@ def on_text(
     effective: EffectiveSettings, text: str, *, start_over: bool = False, meter: Meter | None = None
 ) -> EffectiveSettings:
     """Return the settings of a node that trains on this text. Raises NodeError."""
-
     config = effective.config
     has_run_flag = config.run and effective.setting("run").is_typed
     if Path(text).suffix.lower() == ".toml" and not has_run_flag:
@@ -116,7 +115,6 @@ def unless_edited(
     compare: Callable[..., Path] = run_file_to_use,
 ) -> EffectiveSettings:
     """Compare a run file with the run that has trained here. Raises NodeError."""
-
     config = effective.config
     given = Path(config.run).expanduser()
     file = compare(given, run, effective.paths, start_over=start_over)

@@ -131,3 +131,8 @@ def test_a_terminal_gets_a_short_overview_that_names_every_command(capsys, monke
     text = capsys.readouterr().out
     assert len(text.splitlines()) <= 28
     assert {ALIASES.get(word, word) for word in re.findall(r"\w+", text)} >= COMMANDS.keys()
+
+
+def test_every_page_of_the_manual_is_a_topic() -> None:
+    pages = {*ROOT.glob("docs/*.md"), *ROOT.glob("docs/reference/*.md")} - {ROOT / "docs/index.md"}
+    assert {page.resolve() for page in pages} <= {path.resolve() for path in TOPICS.iterdir()}

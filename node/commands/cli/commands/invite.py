@@ -16,7 +16,7 @@ from murmura.protocols.addresses import host_of, is_public
 def command(*, as_json: bool, node: ChosenNode) -> None:
     """Print an invite to this node's run.
 
-    Anyone who has it can join with `murmura run --join INVITE`. If the run does not share its
+    Anyone who has it can join with `murmura join INVITE`. If the run does not share its
     data, they also pass their own copy; the complete command is printed on stderr.
     """
     with node.connect() as client:

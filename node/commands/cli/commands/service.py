@@ -73,6 +73,8 @@ def start_service(effective: EffectiveSettings) -> None:
         "`murmura status` shows its progress, and `murmura service logs` its log.",
     ):
         click.echo(complete_hints(shown(line)))
+    if effective.config.page:
+        click.echo(complete_hints("`murmura status --page` prints the link to its control page."))
 
 
 @command.command()
