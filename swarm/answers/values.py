@@ -49,11 +49,16 @@ def _unmatched(text: str, other: str, question: str) -> Iterator[str]:
     for found in _NAMED.finditer(text):
         value = words_of(found[0])
         following = words_of(text[found.end() : found.end() + 40])[:1]
-        is_article = value[0] in ARTICLES and any(
-            contains(words, (article, *following))
-            for article in ARTICLES
-            for words in (theirs, asked)
+        may_be_article = found[0].lower() in ARTICLES
+        is_article = (
+            may_be_article
+            and following
+            and any(
+                contains(words, (article, *following))
+                for article in ARTICLES
+                for words in (theirs, asked)
+            )
         )
-        is_restated = value[0] not in ARTICLES and contains(asked, value)
+        is_restated = not may_be_article and contains(asked, value)
         if not (is_article or is_restated or contains(theirs, value)):
             yield found[0]

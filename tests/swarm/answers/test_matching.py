@@ -134,7 +134,7 @@ def test_verdicts(verdict, cases):
         ("A, B, D", "B, D", "Which of A, B, C and D apply?"),
         ("a, c, e", "c, e"),
         ("A1", "S1"),
-        ("12", "A12"),
+        ("12", "A12", "Which room has the printer?"),
         ("A positive", "Positive"),
         ("IT department", "department"),
         (r"\boxed{(3,0)}", r"\boxed{3}"),
