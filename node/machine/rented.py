@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from murmura.node.errors import NodeError
 from murmura.node.machine.p2pd.addresses import check_can_listen
 from murmura.protocols.addresses import announce_problem
+from murmura.swarm.system.readings import first_process_environ
 
 _PROVIDERS: Final = {"RUNPOD_PUBLIC_IP": "RUNPOD_TCP_PORT_", "PUBLIC_IPADDR": "VAST_TCP_PORT_"}
 """The variable with the public address -> the prefix of those with the mapped ports."""
@@ -17,7 +16,6 @@ _USUAL: Final = 4001
 _SYMMETRIC: Final = range(70_000, 70_016)
 """Exposing one of these asks for any port that is the same inside and outside."""
 _WILDCARD: Final = "/ip4/0.0.0.0/tcp/"
-_FIRST_PROCESS = Path("/proc/1/environ")
 
 
 def with_mapped_port(
@@ -43,9 +41,7 @@ def _provider_variables(environ: Mapping[str, str]) -> dict[str, str]:
     """An SSH shell does not inherit the container's variables, but its first process has them."""
     found = dict(environ)
     if "SSH_CONNECTION" in environ:
-        with suppress(OSError):
-            entries = _FIRST_PROCESS.read_text("ascii", "replace").split("\0")
-            found = dict(entry.partition("=")[::2] for entry in entries) | found
+        found = first_process_environ() | found
     names = (*_PROVIDERS, *_PROVIDERS.values())
     return {name: value for name, value in found.items() if name.startswith(names)}
 

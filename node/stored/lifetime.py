@@ -12,7 +12,6 @@ from typing import Annotated, Any, Final
 
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.files import write_atomically
-from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored import catalogue
 from murmura.node.stored.history.contributions import read_ledger, unit_of
@@ -52,6 +51,8 @@ def work_elsewhere(paths: Paths, me: PeerID, present: RunID) -> list[Work]:
 
 def remember_work(paths: Paths, run: catalogue.Entry) -> None:
     """Call this before a run is removed. A full disk must not prevent the removal."""
+    from murmura.node.machine.host.identity import Identity  # too slow to load for `murmura runs`
+
     with suppress(NodeError, OSError):
         if work := _stored(run, Identity.load(paths.identity).peer_id):
             plain = encode(_Removed(_removed(paths.state_dir) | work))

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import psutil
 
+_FIRST_PROCESS = Path("/proc/1/environ")
+
 
 def total_memory_bytes() -> int:
     return int(psutil.virtual_memory().total)
@@ -112,3 +114,12 @@ def cpu_model() -> str:
             if line.startswith("model name"):
                 return line.partition(":")[2].strip()
     return platform.machine()
+
+
+def first_process_environ() -> dict[str, str]:
+    """Return the variables of process 1, if they are readable."""
+    try:
+        entries = _FIRST_PROCESS.read_text("ascii", "replace").split("\0")
+    except OSError:
+        return {}
+    return dict(entry.partition("=")[::2] for entry in entries)

@@ -7,7 +7,7 @@ import inspect
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 
@@ -26,10 +26,12 @@ from murmura.node.machine.host.config import (
     EffectiveSettings,
 )
 from murmura.node.machine.host.logs import flush_all, set_up_terminal
-from murmura.node.machine.host.screen import Screen
 from murmura.protocols.invite import is_invite
 from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting.threads import disable_spinning
+
+if TYPE_CHECKING:
+    from murmura.node.machine.host.screen import Screen
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
