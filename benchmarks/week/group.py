@@ -40,7 +40,7 @@ class Group:
         self.founder = world.node("a")
         self.members = [self.founder]
         """Those that have not left for good, oldest first. The first holds the owner's key."""
-        self.uses_join = False
+        self.joining_verb = "run"
         self.busy: set[Node] = set()
         """Members that an event is stopping or starting."""
         self.to_undo: list[tuple[Node, str]] = []
@@ -62,7 +62,8 @@ class Group:
         if self.setup == "guests":
             self.run.kind = self.run.kind.with_keys({"security.owner": f'"{founder.peer_id}"'})
         relay = f"--relay-token {self.relay.token.to_text()}" if self.relay else ""
-        await self.run.found(founder, f"{relay} {self._flags(founder)}")
+        found = self.run.train if founder.verb == "train" else self.run.found
+        await found(founder, f"{relay} {self._flags(founder)}")
         self._lines[founder] = founder.line
         await self.world.until(self.online)
         await self.repair()
@@ -116,7 +117,7 @@ class Group:
             return None
         host = hosts[0]
         node = world.node(string.ascii_lowercase[len(world.nodes)])
-        node.verb = "join" if self.uses_join else "run"
+        node.verb = self.joining_verb
         if host.name in world.internet.apart:
             world.internet.partition(node.name, *world.internet.apart)
         if not await self._join(node, host):

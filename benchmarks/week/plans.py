@@ -44,6 +44,14 @@ class Plan:
     uses_join: bool = False
     """Members type `murmura join` instead of `murmura run`."""
 
+    @property
+    def verbs(self) -> tuple[str, str]:
+        """The commands that start the founder and the other members."""
+        if not self.uses_join:
+            return "run", "run"
+        is_whole_job = self.setup == "job" and KINDS[self.kind].data == "text"
+        return "train" if is_whole_job else "run", "join"
+
 
 def plan_of(seed: int) -> Plan:
     rng = random.Random(f"plan {seed}")

@@ -69,7 +69,7 @@ class _Week:
     async def _follow_plan(self) -> None:
         plan = self._plan
         group = self._group
-        group.uses_join = plan.uses_join
+        group.founder.verb, group.joining_verb = plan.verbs
         await group.start()
         for _ in group.run.kind.speeds[len(group.members) :]:
             await trio.sleep(_LATE_S)

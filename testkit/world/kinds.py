@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, Literal
 
+from murmura.node.commands.create.kept import kept_path
 from testkit.swarm.export.gguf.exports import write_mixture
 from testkit.swarm.huggingface.families import write_family
 from testkit.world.inputs import write_corpus, write_faq, write_text
@@ -188,6 +189,16 @@ class Run:
     async def found(self, owner: Node, flags: str = "") -> None:
         await self.write(owner)
         self.start_node(owner, f"--run {self.file} --private {flags}")
+
+    async def train(self, owner: Node, flags: str = "") -> None:
+        """Found it with `murmura train`, which finds the edited run file as if it had kept it."""
+        await self.write(owner)
+        data = self.write_data(owner)
+        kept = kept_path(str(data), owner.state_dir / "texts")
+        kept.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        owner.state_dir.chmod(0o700)
+        kept.write_text(self.file.read_text())
+        self.start_node(owner, f"{data} {flags}")
 
     async def join(self, node: Node, member: Node, flags: str = "") -> None:
         """Join with an invite from a member that is running."""

@@ -211,12 +211,11 @@ class Node:
     # --- its daemon ---
 
     def _command(self) -> str:
-        if self.verb == "train":
-            return f"train {self.line} --node-name {self.name} --no-page"
         if self.verb == "run":
             return f"run {self.line} --name {self.name}"
         line, exits, rest = self.line.replace("--join ", "").partition("--exit-when-done")
-        return f"join {line}{rest} --name {self.name} --no-page {'' if exits else '--stay'}"
+        name = "--node-name" if self.verb == "train" else "--name"
+        return f"{self.verb} {line}{rest} {name} {self.name} --no-page {'' if exits else '--stay'}"
 
     def _words(self, line: str) -> list[str]:
         words = shlex.split(line)

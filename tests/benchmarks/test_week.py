@@ -65,6 +65,7 @@ def week(*arguments):
 
 def test_every_command_that_changes_a_run_has_an_event():
     played = {command for name in drawn(DEFAULT_PLANS) for command in EVENTS[name].commands}
+    played |= {verb for plan in DEFAULT_PLANS for verb in plan.verbs}
     assert set(commands()) - played == LEAVES_RUNS_UNCHANGED
 
 

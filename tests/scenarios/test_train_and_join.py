@@ -32,7 +32,7 @@ async def training(world, mode):
     await run.write(owner)
     owner.layer_s = run.kind.layer_s
     options = OPTIONS[mode].replace(" base", f" {owner.files}/first-base")
-    owner.start(f"{run.write_data(owner)} {options} --name first")
+    owner.start(f"{run.write_data(owner)} {options} --name first --exit-when-done")
     return owner, friend, lambda flags="": run.join(friend, owner, flags)
 
 
@@ -146,7 +146,7 @@ def test_changed_options_never_start_over_silently_and_the_advice_works():
         data = Run(world, KINDS["collective"]).write_data(owner)
 
         async def train(options):
-            owner.start(f"{data} --context 16 {options}")
+            owner.start(f"{data} --context 16 {options} --exit-when-done")
             await world.until(lambda: not owner.is_running)
             return owner.exit_code
 
