@@ -80,4 +80,5 @@ def remove_both(machine, model):
     machine.run(f"{remove} --yes")
     assert not listed(machine)
     left = {path.name for path in machine.home.glob(".local/**/*") if path.is_file()}
-    assert left <= {"identity.key", "owner.key", "lock", "node.log", "ports.msgpack"}
+    of_lender = {"changed-settings.json", "earlier-work.json"}  # its limits and lifetime credit
+    assert left <= {"identity.key", "owner.key", "lock", "node.log", "ports.msgpack", *of_lender}

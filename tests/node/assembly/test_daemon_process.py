@@ -47,7 +47,8 @@ def test_two_commands_make_a_swarm_and_sigterm_ends_it_in_good_order(
     joiner = start(started, tmp_path, "joiner", "--join", invite)
     joiner.wait_ready()
     status = joiner.wait_until(lambda s: s["network"]["peers"] == 1 and s["run"]["name"])
-    assert status["run"] == first.json("status")["run"]
+    by_step = {"learning_rate": None}  # the second node may not know the step yet
+    assert status["run"] | by_step == first.json("status")["run"] | by_step
     assert [peer["peer_id"] for peer in joiner.json("peers")["peers"]] == [
         first.json("id")["peer_id"]
     ]
