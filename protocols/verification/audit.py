@@ -10,6 +10,7 @@ Once the mean of an exchange is agreed on:
      accomplice could obtain an acquittal by naming a correct chunk.
   4. After a conviction, every member checks one other in the newest exchange, since attackers rarely
      act alone. So too in a run's first exchanges, where all work counts and cheating does most harm.
+     Whoever checked a convicted member takes over its check, so colluders cannot cover for each other.
   5. In the last exchange, each judge is checked by enough others that one of them is honest.
 
 A slow, absent or badly connected member gets no verdict, so it is never convicted. A member that
@@ -127,6 +128,13 @@ class _Place:
         for case in self.cases.values():
             if not case.decided and now_s < case.opened_s + CASE_S:
                 yield case
+
+    def convicted(self) -> Iterator[PeerID]:
+        """Yield the members that submitted false work or accused falsely."""
+        for accused, case in self.cases.items():
+            if case.decided:
+                offenders = [accused] if case.guilty else case.accusations
+                yield from (self.agreed.members[index] for index in offenders)
 
 
 class Audit:
@@ -463,9 +471,11 @@ class Audit:
         return [(place, place.order) for place in self._places.values() if place.order is not None]
 
     def _check_next(self, place: _Place, order: Sequence[int], *, count: int = 1) -> None:
-        """Recompute the work of the judges that follow us."""
-        if place.own in place.judges:
-            judges = [index for index in order if index in place.judges]
+        """Recompute the work of the judges that follow us, except those already convicted."""
+        convicted = {peer for kept in self._places.values() for peer in kept.convicted()}
+        members = place.agreed.members
+        judges = [i for i in order if i in place.judges and members[i] not in convicted]
+        if place.own in judges:
             member = place.own
             for _ in range(count):
                 member = next_in(judges, member)

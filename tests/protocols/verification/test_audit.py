@@ -52,6 +52,31 @@ def test_after_one_liar_the_others_are_looked_for() -> None:
     assert group.liars == {1, 2, 5}
 
 
+@pytest.mark.parametrize("young", [False, True])
+@pytest.mark.parametrize("colluders", [{0, 1, 2, 3}, {1, 3, 5, 7}, {2, 4, 7, 8}])
+def test_colluders_that_cover_for_each_other_are_convicted_in_one_exchange(colluders, young):
+    group = Group(9)
+    group.young, group.false = young, colluders
+    honest = group.outcome
+    group.outcome = lambda who, check: "right" if who in colluders else honest(who, check)
+    assert exchange_until_found(group)
+    assert group.liars == colluders
+
+
+def test_a_false_accuser_does_not_shield_the_member_that_it_should_check():
+    group = Group(5)
+    secrets = [digest("secret", member, 1) for member in range(5)]
+    accuser, accomplice, *_, victim = draw_order(secrets, group.members)
+    group.false = {accomplice}
+    honest = group.outcome
+    lies = {victim: "wrong", accomplice: "right"}
+    group.outcome = lambda who, check: (
+        lies.get(check.member, "right") if who == accuser else honest(who, check)
+    )
+    group.exchange()
+    assert group.liars == {accuser, accomplice}
+
+
 def test_who_judges_last_makes_the_evidence_stronger() -> None:
     group = Group(5)
     group.young, group.false = True, {3}
