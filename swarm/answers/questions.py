@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -14,7 +15,7 @@ from murmura.swarm.answers.matching import Verdict, final_part, judge
 from murmura.swarm.answers.words import Words, words_of
 from murmura.swarm.data.chat.render import last_question
 from murmura.swarm.data.corpus.order import permutation
-from murmura.swarm.data.corpus.split import Corpus, Sequences
+from murmura.swarm.data.corpus.split import Corpus, Pair, Sequences
 from murmura.swarm.huggingface.codec import TokenCodec
 from murmura.swarm.inference.model import Codec
 from murmura.swarm.inference.replies import with_markers
@@ -97,6 +98,12 @@ def questions_in(
                 others=others,
                 expected_tokens=len(answer),
             )
+
+
+def question_of(pair: Pair, tokenizer: Tokenizer, chat: ChatFormat) -> str:
+    """Return the user's last message before the answers of a preference pair."""
+    prompt = [~token for token in itertools.takewhile(lambda token: token < 0, pair.chosen)]
+    return last_question(tokenizer.decode(prompt, skip_special_tokens=False), chat).strip()
 
 
 def reply_text(codec: Codec, tokens: Iterable[int]) -> str:

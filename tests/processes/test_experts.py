@@ -160,5 +160,12 @@ def check_commands(node, folder, zoo):
     assert scores["shelves"]["routed"] == 1
     assert printed("eval", library, zoo, "--max-tokens", 2)["experts"] == {"zoo": 8}
     assert printed("eval", "--expert", "zoo", "--max-tokens", 2)["experts"] == {"zoo": 8}
+    rows = [
+        {"prompt": QUESTIONS["zoo"].format(n), "chosen": "hay", "rejected": "ink"} for n in range(8)
+    ]
+    pairs = write_rows(folder / "pairs.jsonl", rows)
+    scored = printed("eval", library, pairs, "--max-tokens", 2)
+    assert scored["experts"] == {"zoo": 8}
+    assert all(part["lead"] > part["lead_before"] for part in scored["pairs"].values())
     chat = command(node, "chat", library, "--max-tokens", 2, typed=QUESTIONS["zoo"].format(1))
     assert "(expert: zoo)" in chat.stderr

@@ -14,9 +14,14 @@ from murmura.node.commands.evaluation.models import AnyModel, Model
 from murmura.node.commands.evaluation.rows import Rows
 from murmura.swarm.answers.asking import ask_together, batches_of
 from murmura.swarm.answers.pairs import lead_of
-from murmura.swarm.answers.questions import Question, conversations, questions_in, shuffled
+from murmura.swarm.answers.questions import (
+    Question,
+    conversations,
+    question_of,
+    questions_in,
+    shuffled,
+)
 from murmura.swarm.data.corpus.split import Pair, Sequences
-from murmura.swarm.data.errors import DataError
 from murmura.swarm.expert_library.library import Library
 from murmura.swarm.hosting.device import device_of, precision
 from murmura.swarm.huggingface.causal_lm import CausalLm
@@ -40,6 +45,8 @@ class Selection:
     passages: int
     pairs: Sequence[Pair] = ()
     """Preference pairs take the place of questions."""
+    pair_questions: Sequence[str] = ()
+    """The user's last message in each pair, which the router reads."""
 
     def __len__(self) -> int:
         return len(self.questions) + len(self.texts) + len(self.pairs)
@@ -54,7 +61,7 @@ class Results:
     nats: float = 0.0
     tokens: int = 0
     experts: tuple[str, ...] = ()
-    """The router's choice for each question, and then for each passage."""
+    """The router's choice for each question or pair, and then for each passage."""
     leads: Sequence[float] = ()
     """Of each pair; see `lead_of`."""
 
@@ -70,7 +77,9 @@ def select(
     asked = conversations(split)
     if rows.corpus.has_pairs:
         pairs = [rows.corpus.read_pair(each) for each in shuffled(asked)[: limit or None]]
-        return Selection([], len(asked), [], 0, pairs)
+        chat = model.chat
+        prompts = [question_of(pair, model.tokenizer, chat) if chat else "" for pair in pairs]
+        return Selection([], len(asked), [], 0, pairs, prompts)
     passages = split[split["is_text"]]
     questions: list[Question] = []
     if model.chat is not None:
@@ -102,7 +111,7 @@ def measure(model: Model, chosen: Selection, batch: int, advance: Callable[[int]
         advance(len(passages))
     leads = []
     for pair in chosen.pairs:
-        leads.append(lead_of(pair, lambda row: _total_loss(model.module, [row])))
+        leads.append(_lead(model, pair))
         advance(1)
     return Results(answers, nats, tokens, leads=leads)
 
@@ -116,7 +125,7 @@ def measure_routed(
     logarithm of the number of candidates.
     """
     if chosen.pairs:
-        raise DataError("preference pairs are not routed: use `murmura eval --expert NAME`")
+        return _measure_routed_pairs(library, chosen, advance)
     asked = [(library.choose_for_question(question), question) for question in chosen.questions]
     read = [(library.choose_for_passage(text), text) for text in chosen.texts]
     experts = [expert for expert, _ in (*asked, *read)]
@@ -132,6 +141,23 @@ def measure_routed(
         sum(part.tokens for part in parts),
         tuple(expert.name for expert in experts),
     )
+
+
+def _measure_routed_pairs(
+    library: Library, chosen: Selection, advance: Callable[[int], None]
+) -> Results:
+    """One expert scores both answers, and the router sees neither."""
+    experts = [library.choose((), [question]) for question in chosen.pair_questions]
+    leads = []
+    for expert, pair in zip(experts, chosen.pairs, strict=True):
+        with library.using(expert):
+            leads.append(_lead(library.model, pair))
+        advance(1)
+    return Results(experts=tuple(expert.name for expert in experts), leads=leads)
+
+
+def _lead(model: Model, pair: Pair) -> float:
+    return lead_of(pair, lambda row: _total_loss(model.module, [row]))
 
 
 def _text_batches(texts: Sequence[list[int]], rows: int) -> Iterator[Sequence[list[int]]]:
