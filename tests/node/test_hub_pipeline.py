@@ -7,6 +7,8 @@ import json
 import pytest
 import torch
 import trio
+from peft import LoraConfig, get_peft_model
+from transformers import AutoModelForCausalLM
 
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.run_file import create_run_file
@@ -90,6 +92,21 @@ def test_nodes_fetch_their_stages_and_export_adapters_for_the_hub_model(tmp_path
     torch.testing.assert_close(open_folder(tmp_path / "again").module.state_dict(), merged)
     cache(tmp_path)
     torch.testing.assert_close(open_folder(tmp_path / "tuned").module.state_dict(), merged)
+
+
+@pytest.mark.parametrize("is_on_hub", [False, True])
+def test_adapters_that_were_trained_with_another_template_are_refused(tmp_path, serve, is_on_hub):
+    base = write_sharded(tmp_path / "model")
+    serve(base, kind="model")
+    adapters = tmp_path / "adapters"
+    lora = LoraConfig(r=4, target_modules=["q_proj"], task_type="CAUSAL_LM")
+    get_peft_model(AutoModelForCausalLM.from_pretrained(base), lora).save_pretrained(adapters)
+    if is_on_hub:
+        update_json(adapters / "adapter_config.json", {"base_model_name_or_path": MODEL})
+    assert new_run(tmp_path, str(adapters))[0].model.adapters
+    (adapters / "chat_template.jinja").write_text("{{ messages[0].content }}")
+    with pytest.raises(ConfigError, match="another chat template"):
+        new_run(tmp_path, str(adapters))
 
 
 def test_auditors_fetch_the_other_stage_from_the_hub(tmp_path, serve):

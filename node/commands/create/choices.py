@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields, replace
+from pathlib import Path
 from typing import Final, Literal
 
 from murmura.node.commands.create.length import Length
@@ -29,6 +30,8 @@ class Parent:
     adapters: AdaptersSpec | None = None
     adapters_file: str = ""
     revision: str = ""
+    foreign_tokenizer: Path | None = None
+    """The adapters' directory, if another program has saved a chat template there."""
 
     def applied_to(self, model: HuggingFaceSpec) -> HuggingFaceSpec:
         return replace(

@@ -49,6 +49,7 @@ from murmura.swarm.model_files.folder import (
 from murmura.swarm.model_files.offline import import_libraries
 from murmura.swarm.models.cut import cut_for
 from murmura.swarm.planning.tables import Commented
+from murmura.swarm.tokenizers.loading import load_tokenizer
 
 
 def open_model_folder(
@@ -106,6 +107,8 @@ class ModelFolder:
             raise DataError(f"{path} has no weights; LoRA needs a pretrained model")
         if self.spec.adapters:
             check_initial(self.spec, stage_outline(self.spec, WHOLE).network)
+        if choices.parent and choices.parent.foreign_tokenizer:
+            _check_template(choices.parent.foreign_tokenizer, path)
         positions = int(getattr(config, "max_position_embeddings", None) or 1 << 20)
         self.limits = _limits(choices.context, positions)
 
@@ -158,6 +161,15 @@ class ModelFolder:
     @functools.cached_property
     def _stored_dtype(self) -> str:
         return stored_dtype(weight_files(self.path))
+
+
+def _check_template(adapters: Path, base: Path) -> None:
+    """A run has only its base model's template, and another program may have used its own."""
+    if load_tokenizer(base, adapters).chat_template != load_tokenizer(base).chat_template:
+        raise DataError(
+            f"the adapters in {adapters} have another chat template than their base model:"
+            " merge them with peft, save their tokenizer beside the result, and pass that directory"
+        )
 
 
 def _hash_ahead(path: Path) -> None:

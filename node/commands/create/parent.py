@@ -30,7 +30,6 @@ from murmura.swarm.model_files.folder import (
     is_library,
     read_json,
 )
-from murmura.swarm.tokenizers.loading import load_tokenizer
 
 
 def with_parent(choices: Choices, say: Callable[[str], None]) -> Choices:
@@ -96,8 +95,6 @@ def _from_adapters(folder: Path, about: Mapping[str, Any], choices: Choices) -> 
     # Each stage comes from the Hub, so this machine needs no copy of the base model.
     is_remote = choices.stages > 1 and is_hub_name(config.base)
     base = config.base if is_remote else str(find_base(folder, config))
-    if not (about or is_remote):
-        _check_template(folder, Path(base))
     # The run keeps a copy, since an export may be replaced.
     content = (folder / ADAPTER_WEIGHTS).read_bytes()
     file = store_created({ADAPTER_WEIGHTS: content}, choices.state_dir) / ADAPTER_WEIGHTS
@@ -107,6 +104,7 @@ def _from_adapters(folder: Path, about: Mapping[str, Any], choices: Choices) -> 
         adapters=AdaptersSpec(sha256=hashed_file(file).sha256, bytes_max=len(content)),
         adapters_file=str(file),
         revision=config.revision,
+        foreign_tokenizer=folder if has_template(folder) and not about else None,
     )
     bits = about.get("base_bits")
     is_bare = isinstance(chat := about.get("chat"), dict) and chat.get("template") == "bare"
@@ -128,17 +126,6 @@ def _check_options(choices: Choices, rank: int) -> None:
         raise ConfigError(refusal, merge)
     if choices.rank not in (0, rank):
         raise ConfigError(f"these adapters keep their rank of {rank}", f"omit the rank, or {merge}")
-
-
-def _check_template(folder: Path, base: Path) -> None:
-    """A run has only its base model's template, and another program may have used its own."""
-    if has_template(folder) and (
-        load_tokenizer(base, folder).chat_template != load_tokenizer(base).chat_template
-    ):
-        raise ConfigError(
-            f"the adapters in {folder} have another chat template than their base model",
-            "merge them with peft, save their tokenizer beside the result, and pass that directory",
-        )
 
 
 def _lineage(folder: Path, about: Mapping[str, Any]) -> tuple[Ancestor, ...]:
