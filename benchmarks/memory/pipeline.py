@@ -43,13 +43,16 @@ def measure_replicas(
 def measure_lora(
     model: Path, folder: Path, *, context: int = 256, limit_gb: float = 3.0
 ) -> dict[str, Any]:
-    """Three daemons tune a 16-bit base with LoRA, and a joiner exports the adapters and the merged model."""
+    """Three daemons tune a 16-bit base with LoRA, and a joiner exports the adapters and the merged model.
+
+    Audits are off, so that a joiner downloads only what it needs for training.
+    """
     memory = (int(limit_gb * GB),) * 3
     file = write_run(
         folder / "run.toml",
         _TEXT,
         model,
-        _length(batch=1),
+        _length(batch=1) | {"audits": "false"},
         stages=3,
         rank=16,
         base_bits=16,
