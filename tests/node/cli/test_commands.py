@@ -150,6 +150,9 @@ def test_an_invite_comes_with_the_command_to_join(
     printed = capsys.readouterr()
     assert printed.out == "murmura1abc\n"
     assert f"To join: murmura run letters --join {word}\nEach needs a copy.\n" in printed.err
+    daemon.answers["invite"] |= {"join_command": "murmura join letters murmura1abc"}
+    assert ask(daemon, "invite") == exit_codes.OK
+    assert f"To join: murmura join letters {word}\n" in capsys.readouterr().err
 
 
 def test_an_invite_that_leads_into_a_private_network_says_so(

@@ -25,7 +25,7 @@ def command(*, as_json: bool, node: ChosenNode) -> None:
         print_json(answer)
         return
     click.echo(answer["invite"])
-    if join := answer.get("command"):  # older daemons have none
+    if join := answer.get("join_command") or answer.get("command"):  # older daemons lack them
         # stderr may be a log, so a private run's key is not repeated there.
         join = join.replace(answer["invite"], "INVITE") if answer["secret"] else join
         click.echo(f"To join: {join}", err=True)
