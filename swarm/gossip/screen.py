@@ -37,7 +37,7 @@ _SELF_TEST_EVERY: Final = 4
 _PREFERENCE_MIN: Final = 0.5
 """In nats. A model that has learned less cannot show that another has forgotten it."""
 _PAIR_NOISE: Final = 8.0
-"""DPO's loss sums over whole answers, so honest models differ this much more in it than per token."""
+"""An estimate of how much more honest models differ in DPO's loss, which sums over whole answers."""
 
 
 class Screen:

@@ -109,7 +109,7 @@ def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
         if facts["base_bits"]:
             yield f"Its weights were quantized to {facts['base_bits']} bits for training."
     if facts["lineage"]:
-        yield "\n## Lineage\n\nThe run continued this earlier tuning, as its founder states:\n"
+        yield "\n## Lineage\n\nThe run continued this earlier tuning, as its run file states:\n"
         yield from (f"{n}. {_ancestor(each)}" for n, each in enumerate(facts["lineage"], 1))
     yield "\n## Hyperparameters\n"
     yield from (
