@@ -49,7 +49,7 @@ def _message(tag: str) -> Callable[..., bool]:
     """Accept casts of one kind on their way out: `Outboxes._send_one(self, pooled, peer, service, message, ...)`."""
 
     def only(_self: Any, _pooled: Any, _peer: Any, _service: Any, message: Any, *_: Any) -> bool:
-        return bool(message["tag"] == tag)
+        return bool(message.get("tag") == tag)
 
     return only
 

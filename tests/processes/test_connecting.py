@@ -6,7 +6,6 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 
@@ -14,6 +13,7 @@ from murmura.node.machine.control.local import MURMURA
 from murmura.protocols.relay_access import token_from_text
 from testkit.node.processes import Daemon, daemons, environment
 from testkit.patience import PATIENCE_S
+from testkit.processes import homes_stun
 from testkit.processes.homes import PORT, PUBLIC, ROUTERS, missing, open_homes
 from testkit.processes.swarm import write_run_file
 
@@ -31,8 +31,7 @@ class Internet:
         self.homes = homes
         self.run = ("--run", str(write_run_file(folder, replicas=1)), "--private")
         self._started = started
-        stun = Path(__file__).with_name("homes_stun.py")
-        homes.start("other", sys.executable, "-I", "-S", str(stun), PUBLIC["other"])
+        homes.start("other", sys.executable, "-I", "-S", homes_stun.__file__, PUBLIC["other"])
 
     def helper(self, home, *flags, variables=()):
         """Start a node that loads no model."""
