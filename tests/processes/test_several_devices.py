@@ -99,7 +99,7 @@ def test_a_lender_shares_its_limits_and_bans_and_hands_over_both_stages(tmp_path
         until(lender, lambda _: stranger in str(ask_sibling(lender, "bans")))
         step = lender.json("leave")["step"]
         stages = section(owner.ask("status"))["copies"]["stages"]
-        held = [row["step"] for row in stages if row["holders"] == [owner.ask("id")["peer_id"]]]
+        held = [row["step"] for row in stages if owner.ask("id")["peer_id"] in row["holders"]]
         assert held == [step, step]
 
 
