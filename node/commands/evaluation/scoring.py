@@ -77,8 +77,10 @@ def select(
     asked = conversations(split)
     if rows.corpus.has_pairs:
         pairs = [rows.corpus.read_pair(each) for each in shuffled(asked)[: limit or None]]
-        chat = model.chat
-        prompts = [question_of(pair, model.tokenizer, chat) if chat else "" for pair in pairs]
+        tokenizer, chat = model.tokenizer, model.chat
+        prompts = [
+            question_of(pair, tokenizer, chat) if tokenizer and chat else "" for pair in pairs
+        ]
         return Selection([], len(asked), [], 0, pairs, prompts)
     passages = split[split["is_text"]]
     questions: list[Question] = []
