@@ -10,7 +10,7 @@ Once the mean of an exchange is agreed on:
      accomplice could obtain an acquittal by naming a correct chunk.
   4. After a conviction, every member checks one other in the newest exchange, since attackers rarely
      act alone. So too in a run's first exchanges, where all work counts and cheating does most harm.
-     Whoever checked a convicted member takes over its check, so colluders cannot cover for each other.
+     Whoever checked a convicted member takes over its check, which it may have skipped for an accomplice.
   5. In the last exchange, each judge is checked by enough others that one of them is honest.
 
 A slow, absent or badly connected member gets no verdict, so it is never convicted. A member that

@@ -13,7 +13,8 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from murmura.swarm.answers.questions import Question
+from murmura.swarm.answers.questions import Question, question_of
+from murmura.swarm.data.corpus.split import Pair
 from murmura.swarm.expert_library.expert import BASE, Expert, find
 from murmura.swarm.expert_library.features import PROMPT_TOKENS, features_of, parts_of, router_of
 from murmura.swarm.expert_library.router import Router
@@ -80,6 +81,11 @@ class Library:
     def choose_for_question(self, question: Question) -> Expert:
         """Like `choose`, for a conversation of a corpus."""
         return self.choose(question.prompt, [question.text])
+
+    def choose_for_pair(self, pair: Pair) -> Expert:
+        """Like `choose`, for the prompt that both answers of a preference pair share."""
+        chat = self.model.chat
+        return self.choose((), [question_of(pair, self.model.tokenizer, chat) if chat else ""])
 
     def choose_for_passage(self, stored: Sequence[int]) -> Expert:
         """Like `choose`, for a passage of a corpus, which has `~t` for tokens that are not learned."""

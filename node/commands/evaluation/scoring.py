@@ -17,7 +17,6 @@ from murmura.swarm.answers.pairs import lead_of
 from murmura.swarm.answers.questions import (
     Question,
     conversations,
-    question_of,
     questions_in,
     shuffled,
 )
@@ -45,8 +44,6 @@ class Selection:
     passages: int
     pairs: Sequence[Pair] = ()
     """Preference pairs take the place of questions."""
-    pair_questions: Sequence[str] = ()
-    """The user's last message in each pair, which the router reads."""
 
     def __len__(self) -> int:
         return len(self.questions) + len(self.texts) + len(self.pairs)
@@ -77,11 +74,7 @@ def select(
     asked = conversations(split)
     if rows.corpus.has_pairs:
         pairs = [rows.corpus.read_pair(each) for each in shuffled(asked)[: limit or None]]
-        tokenizer, chat = model.tokenizer, model.chat
-        prompts = [
-            question_of(pair, tokenizer, chat) if tokenizer and chat else "" for pair in pairs
-        ]
-        return Selection([], len(asked), [], 0, pairs, prompts)
+        return Selection([], len(asked), [], 0, pairs)
     passages = split[split["is_text"]]
     questions: list[Question] = []
     if model.chat is not None:
@@ -149,7 +142,7 @@ def _measure_routed_pairs(
     library: Library, chosen: Selection, advance: Callable[[int], None]
 ) -> Results:
     """One expert scores both answers, and the router sees neither."""
-    experts = [library.choose((), [question]) for question in chosen.pair_questions]
+    experts = [library.choose_for_pair(pair) for pair in chosen.pairs]
     leads = []
     for expert, pair in zip(experts, chosen.pairs, strict=True):
         with library.using(expert):
