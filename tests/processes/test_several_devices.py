@@ -98,9 +98,13 @@ def test_a_lender_shares_its_limits_and_bans_and_hands_over_both_stages(tmp_path
         succeeds(lender, "ban", stranger := str(Identity(bytes(32)).peer_id))
         until(lender, lambda _: stranger in str(ask_sibling(lender, "bans")))
         step = lender.json("leave")["step"]
-        stages = section(owner.ask("status"))["copies"]["stages"]
-        held = [row["step"] for row in stages if owner.ask("id")["peer_id"] in row["holders"]]
-        assert held == [step, step]
+        own = owner.ask("id")["peer_id"]
+
+        def held_alone(status):
+            stages = section(status)["copies"]["stages"]
+            return [row["step"] for row in stages if row["holders"] == [own]]
+
+        until(owner, lambda status: held_alone(status) == [step, step])
 
 
 def own_bytes(status):
