@@ -9,6 +9,7 @@ import pytest
 from hypothesis import settings
 
 os.environ["MURMURA_NOTICES"] = "off"  # never poll a cloud's metadata service
+os.environ["MURMURA_NICE"] = "0"  # at its default priority, a daemon starves beside other tests
 os.environ.setdefault("OMP_NUM_THREADS", "1")  # the workers of pytest-xdist already use every core
 os.environ.setdefault("OMP_WAIT_POLICY", "passive")  # where a test asks for more threads
 
@@ -47,7 +48,13 @@ def pytest_collection_modifyitems(items):
             item.add_marker("slow")
 
 
+def pytest_collection():
+    """Importing creates millions of objects that are not garbage."""
+    gc.disable()
+
+
 def pytest_collection_finish():
     """Exempt the imported libraries from garbage collection, whose pauses would look like dead peers."""
     gc.collect()
     gc.freeze()
+    gc.enable()

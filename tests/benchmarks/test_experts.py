@@ -2,6 +2,9 @@
 
 import pytest
 import torch
+
+pytest.importorskip("peft")
+
 from peft import LoraConfig, get_peft_model
 from transformers import AutoModelForCausalLM
 

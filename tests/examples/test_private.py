@@ -10,6 +10,9 @@ from typing import NamedTuple
 
 import pytest
 import torch
+
+pytest.importorskip("transformers")
+
 from transformers import AutoModelForCausalLM, AutoTokenizer, GPT2Config
 
 from testkit.node.processes import REPOSITORY, environment

@@ -7,6 +7,9 @@ import json
 import pytest
 import torch
 import trio
+
+pytest.importorskip("peft")
+
 from peft import LoraConfig, get_peft_model
 from transformers import AutoModelForCausalLM
 

@@ -8,6 +8,9 @@ from pathlib import Path
 import pytest
 import torch
 import torch.nn.functional as F
+
+pytest.importorskip("transformers")
+
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
 from testkit.swarm.data.corpus.runs import faq, pairs, write_rows

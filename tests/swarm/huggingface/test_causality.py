@@ -1,4 +1,7 @@
 import pytest
+
+pytest.importorskip("transformers")
+
 import transformers
 
 from murmura.node.commands.create.choices import Choices

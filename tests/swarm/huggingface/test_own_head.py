@@ -2,6 +2,9 @@
 
 import pytest
 import torch
+
+pytest.importorskip("transformers")
+
 import transformers
 from safetensors.torch import load_file, save_file
 

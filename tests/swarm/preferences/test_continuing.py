@@ -5,6 +5,9 @@ from pathlib import Path
 
 import pytest
 import torch
+
+pytest.importorskip("peft")
+
 from peft import AutoPeftModelForCausalLM
 from safetensors.torch import load_file, save_file
 

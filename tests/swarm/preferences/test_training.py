@@ -6,6 +6,9 @@ from dataclasses import replace
 import pytest
 import torch
 import torch.nn.functional as F
+
+pytest.importorskip("peft")
+
 from peft import PeftModel
 from transformers import AutoModelForCausalLM
 

@@ -5,6 +5,9 @@ from dataclasses import replace
 import pytest
 import torch
 import torch.nn.functional as F
+
+pytest.importorskip("transformers")
+
 from transformers import AutoModelForCausalLM
 
 from murmura.moe.huggingface.model import build_trunk
