@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import murmura
-from docs.site import cli_reference, run_file_reference
+from docs.site import cli_reference
 
 ROOT = Path(__file__).parents[1]
 
@@ -100,6 +100,9 @@ def command_help() -> Texts:
 
 
 def run_file_keys() -> Texts:
+    pytest.importorskip("sphinx", reason="needs the extra `docs`")
+    from docs.site import run_file_reference
+
     for text in run_file_reference.page():
         yield text[:50], text
 
