@@ -136,7 +136,7 @@ def service_lines(name: str, service: dict[str, Any]) -> Iterator[str]:
     facts = [
         f"{key.replace('_', ' ')} {_value(service[key])}"
         for key in keys
-        if service.get(key) is not None and not isinstance(service[key], dict)
+        if service.get(key) not in (None, "", []) and not isinstance(service[key], dict)
     ]
     yield f"{name:<10} {', '.join(trouble + facts) or 'up'}"
     for failure in failed_dials(service):
@@ -144,6 +144,8 @@ def service_lines(name: str, service: dict[str, Any]) -> Iterator[str]:
 
 
 def _value(value: Any) -> str:
+    if isinstance(value, bool):
+        return "yes" if value else "no"
     if isinstance(value, float):
         return str(figure_text(value))
     if isinstance(value, list):

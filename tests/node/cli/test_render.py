@@ -125,6 +125,12 @@ def test_a_problem_is_one_line() -> None:
     )
 
 
+def test_details_omit_empty_values_and_keep_zeros() -> None:
+    report = copy.deepcopy(STATUS)
+    report["services"]["new"] = {"up": True, "restarts": 0, "a": "", "b": [], "c": 0, "d": False}
+    assert "new        c 0, d no" in list(status_lines(report, everything=True))
+
+
 def test_keys_of_a_later_daemon_do_not_disturb() -> None:
     report = copy.deepcopy(STATUS)
     report["surprise"] = {"x": 1}
