@@ -40,6 +40,38 @@ def test_hours_and_limits_change_during_training(mode):
     play(scenario)
 
 
+async def restarting_node(world):
+    (node,) = await Run(world, KINDS["collective"]).start(a="")
+    await world.until(lambda: node.step)
+    daemon = node.daemon
+    await node.output("pause --no-wait")
+    await world.until(lambda: node.daemon is not daemon)
+    assert node.participation is None
+    return node
+
+
+@pytest.mark.parametrize(
+    ("command", "answer"),
+    [("status", "paused"), ("resume", "resumed"), ("config set upload_mbit_s 5", "applies now")],
+)
+def test_a_command_waits_for_a_node_that_restarts_itself(command, answer):
+    async def scenario(world):
+        node = await restarting_node(world)
+        assert answer in (await node.murmura(command)).stdout
+
+    play(scenario)
+
+
+def test_a_node_that_is_killed_while_it_restarts_is_soon_reported_as_stopped():
+    async def scenario(world):
+        node = await restarting_node(world)
+        await node.kill()
+        with trio.fail_after(40):
+            assert "no node is running" in (await node.murmura("status")).stderr
+
+    play(scenario)
+
+
 def test_a_changed_rate_is_divided_among_the_devices():
     async def scenario(world):
         (node,) = await Run(world, KINDS["pipeline, replicas"]).start(a="--device cpu,cpu")

@@ -48,6 +48,7 @@ from murmura.node.machine.host.hints import complete_hints
 from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.limits import cap_library_threads
 from murmura.node.machine.host.paths import Paths
+from murmura.node.machine.host.restart_mark import clear_marks, mark_restart
 from murmura.node.machine.host.systemd import Supervisor
 from murmura.node.machine.lifecycle.awake import keep_awake
 from murmura.node.machine.lifecycle.overtime import Overtime
@@ -55,7 +56,6 @@ from murmura.node.machine.lifecycle.signals import watch_signals
 from murmura.node.machine.lifecycle.state import NodeLifecycle
 from murmura.node.machine.network import Network, open_network
 from murmura.node.machine.reachability.punching import Punching
-from murmura.node.stored.run.in_use import mark_restart
 from murmura.node.stored.run.last_flags import keep_flags, restored_flags
 from murmura.node.stored.run.last_run import RESTARTED, keep_last_run, last_run_of
 from murmura.node.stored.run.membership import Membership
@@ -128,12 +128,16 @@ def run_once(
         if flags := restored_flags(effective):
             log.info("resuming with the flags of the last start: %s", flags, extra=logs.DETAIL)
         _note_changes(effective)
+        starts_again = False
         try:
             starts_again = run_loop(partial(serve, startup, job=job, brief=brief))
         except BaseExceptionGroup as group:
             raise what_a_person_can_fix(group) from group
+        finally:
+            if not starts_again:  # a signal or a failure may cancel a restart
+                clear_marks(effective.paths)
         if starts_again:
-            mark_restart(startup.membership.folder)
+            mark_restart(startup.membership.folder)  # again: closing the transport takes time
             return startup.membership.run_id
     if job is not None:
         job.require_done()
@@ -231,6 +235,7 @@ async def serve(
             listen(paths.socket) as listener,
             connect(config, paths, startup.identity, rng) as network,
         ):
+            clear_marks(paths)
             participation = assemble(startup, lifecycle, network, rng)
             machine = participation.machine
             machine.overtime = overtime
@@ -261,6 +266,8 @@ async def serve(
                 infrastructure.start_soon(machine.services.keep_running, devices)
             await _work(participation, punching, supervisor, build_services, job)
             machine.released.set()
+            if lifecycle.starts_again:
+                mark_restart(startup.membership.folder)  # before the control socket closes
             await control.answer_last()
             lifecycle.drained()
             infrastructure.cancel_scope.cancel()

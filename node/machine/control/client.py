@@ -32,6 +32,7 @@ from murmura.swarm.system.calls import is_root, peer_uid
 TIMEOUT_S: Final = 30.0
 """The daemon answers in milliseconds, except while it loads torch: Python holds the GIL until a
 shared library is read from disk, which takes many seconds on a slow or busy machine."""
+_POLL_S: Final = 0.1
 
 
 def open_control(paths: Paths) -> ControlClient:
@@ -54,6 +55,17 @@ def running_status(paths: Paths) -> dict[str, Any] | None:
 
 
 def _find_daemon(paths: Paths) -> ControlClient:
+    """Wait for a daemon that is restarting itself."""
+    with suppress(NotRunningError):
+        return _connect_to_any(paths)
+    from murmura.node.machine.host.restart_mark import is_restarting  # keeps other commands quick
+
+    while is_restarting(paths, within_s=TIMEOUT_S):
+        time.sleep(_POLL_S)
+    return _connect_to_any(paths)
+
+
+def _connect_to_any(paths: Paths) -> ControlClient:
     failure: NotRunningError | None = None
     users = _users_of(paths) if is_root() else None
     for path in dict.fromkeys(sockets_of(paths, os.environ)):

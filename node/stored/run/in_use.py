@@ -5,14 +5,14 @@ from __future__ import annotations
 import fcntl
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from murmura.node.errors import BusyError
-from murmura.node.machine.host.clock import unix_s
+from murmura.node.machine.host.restart_mark import mark_age_s
+from murmura.node.machine.host.restart_mark import mark_restart as mark_restart
 
-_RESTARTING: Final = "restarting"
 _RESTART_S: Final = 300.0
 """An older mark is from a node that was killed while it restarted."""
 
@@ -21,24 +21,15 @@ _RESTART_S: Final = 300.0
 def using(folder: Path) -> Iterator[None]:
     """Hold a run's directory for a node. Raises BusyError."""
     with _locked(folder, fcntl.LOCK_SH, BusyError("this run is being removed or pruned")):
-        for mark in folder.parent.glob(f"*/{_RESTARTING}"):
-            mark.unlink(missing_ok=True)
         yield
-
-
-def mark_restart(folder: Path) -> None:
-    """A node holds no lock while it executes itself again, as for a pause."""
-    with suppress(OSError):
-        (folder / _RESTARTING).touch()
 
 
 @contextmanager
 def reserving(folder: Path, busy: BusyError) -> Iterator[None]:
     """Keep nodes out of a run's directory. Raises `busy` if one is in it."""
     with _locked(folder, fcntl.LOCK_EX, busy):
-        with suppress(FileNotFoundError):
-            if unix_s() - (folder / _RESTARTING).stat().st_mtime < _RESTART_S:
-                raise busy
+        if mark_age_s(folder) < _RESTART_S:
+            raise busy
         yield
 
 

@@ -14,8 +14,8 @@ from murmura.node.daemon.assembly.daemon import _confirm_join_by_training, _make
 from murmura.node.daemon.assembly.startup import prepared
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.config import load
+from murmura.node.machine.host.restart_mark import mark_restart
 from murmura.node.stored.catalogue import find_run, handle_of
-from murmura.node.stored.run.in_use import mark_restart
 from murmura.node.stored.run.last_run import last_run_of
 from murmura.node.stored.run.membership import resolve
 from testkit.node.nodes import RUN_TOML
