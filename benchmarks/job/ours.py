@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import time
 from collections.abc import Sequence
@@ -11,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from benchmarks.affinity import allowed_cores
 from benchmarks.loopback import USUAL
 from murmura.node.errors import NodeError
 from murmura.node.machine.control.local import MURMURA, LocalNode
@@ -45,7 +45,7 @@ class Job:
 
 def on_core(index: int) -> tuple[str, ...]:
     """Return the prefix of a command that has one core as its machine."""
-    cores = sorted(os.sched_getaffinity(0))
+    cores = allowed_cores()
     return "taskset", "-c", str(cores[index % len(cores)])
 
 
