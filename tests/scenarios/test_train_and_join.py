@@ -49,7 +49,9 @@ def test_the_job_survives_a_pause_a_full_disk_an_amendment_and_a_stop(mode):
         run = owner.run
         assert owner.participation.membership.run_key
         assert "murmura1" not in owner.daemon.stdout
+        assert ("murmura join YOUR_DATA INVITE" in owner.daemon.stdout) == run.has_own_data
         assert "Memory: about" in friend.daemon.stdout
+        assert ("a faster link may use more" in friend.daemon.stdout) == (mode != "routed")
         await owner.output(f"amend --steps {2 * run.training.steps}")
         await world.until(lambda: all(n.run and n.run.amendment for n in (owner, friend)))
         for node in (owner, friend):

@@ -119,7 +119,7 @@ def progress_bar(view: StatusView) -> str:
     steps = view.figures.steps
     step = min(view.figures.step or 0, steps or 0)
     filled = "#" * (_BAR_CELLS * step // (steps or 1))
-    facts = [f"{step:,}/{steps:,}"] if steps else []
+    facts = [f"{step:,}/{steps:,}"] if steps and view.figures.step is not None else []
     return f"[{filled:-<{_BAR_CELLS}}] {', '.join(filter(None, (*facts, *_facts(view))))}"
 
 
@@ -187,6 +187,8 @@ def _invitation(participation: Participation, *, is_terminal: bool) -> Iterator[
     where = "" if is_reachable else " in your network (elsewhere: `murmura help connecting`)"
     if invite.is_secret and not is_terminal:
         yield complete_hints(f"`murmura invite` prints the invite for machines{where}.")
+        if join.data:
+            yield f"They join with: {join.short_text('INVITE')}"
     else:
         yield f"Other machines{where} join with:"
         yield f"  {join.short_text(invite.to_text())}"

@@ -373,7 +373,8 @@ class DhtDirectory:
             met = await link.ask(Meet(peers=tuple(chosen)), Met, self._times.meet_s)
             statistics = await link.ask(AskStatistics(), Statistics, self._times.store_s)
         except DhtProcessError as error:
-            log.warning("dht process abandoned: %s", error)
+            if not self._restart_now.is_set():
+                log.warning("dht process abandoned: %s", error)
             link.give_up()
             return _Met.NOBODY
         had_peers = self._health.dht_peers > 0

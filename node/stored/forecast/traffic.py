@@ -57,8 +57,11 @@ def traffic_summary(run: RunSpec, hardware: Hardware, nodes: int) -> str:
     """Like `expected_traffic`, in a few words. The run's mode must have an estimator."""
     found = estimate(run, hardware, nodes)
     if found.sent_bytes_per_second:
-        return f"about {_rough_size(_run_bytes(found))} with {hardware.link}"
-    return f"up to {_rough_size(2 * hardware.upload_bytes_s * found.seconds)} with {hardware.link}"
+        size = f"about {_rough_size(_run_bytes(found))}"
+    else:
+        size = f"up to {_rough_size(2 * hardware.upload_bytes_s * found.seconds)}"
+    caveat = "" if hardware.stated_upload_bytes_s else "; a faster link may use more"
+    return f"{size} with {hardware.link}{caveat}"
 
 
 def _on_standby(run: RunSpec, hardware: Hardware, nodes: int, alone_s: float) -> str:

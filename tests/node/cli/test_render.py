@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import copy
+from dataclasses import replace
 
 import pytest
 
 from murmura.node.commands.cli.render import status_lines
+from murmura.node.daemon.monitoring.brief import progress_bar
+from murmura.node.stored.status_view.view import view_of
 from murmura.protocols.shown import duration
 from tests.node.cli.samples import PEER, SLOW_PEER, STAGES, STATUS
 
@@ -123,6 +126,13 @@ def test_a_problem_is_one_line() -> None:
     assert "problem    service pipeline is down: no stage 7 try another" in list(
         status_lines(report)
     )
+
+
+@pytest.mark.parametrize(("step", "count"), [(None, ""), (0, "0/45, "), (22, "22/45, ")])
+def test_the_progress_bar_counts_only_known_steps(step, count) -> None:
+    view = view_of(STATUS)
+    view = replace(view, figures=replace(view.figures, step=step, steps=45))
+    assert progress_bar(view).endswith(f"] {count}no peer for 31 s")
 
 
 def test_details_omit_empty_values_and_keep_zeros() -> None:
