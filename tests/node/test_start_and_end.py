@@ -50,7 +50,7 @@ def test_a_node_says_that_it_waits_for_members_and_then_lists_them(tmp_path):
     async def script(world):
         first, service = await start(world, "one")
         await until(service, lambda status: status["in_run"])
-        assert "waiting for 1 more peer" in terminal.progress_line(first.progress(), None)
+        assert "waiting for 1 more peer" in terminal.progress_line(terminal.present_view(first))
         second = await world.node("two", join=invite_of(first))
         await second.joining.run_known.wait()
         rows = await member_rows(first, {})
