@@ -9,7 +9,7 @@ from murmura.node.commands.results.exported import open_export
 from murmura.node.errors import ConfigError
 from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.hosting.device import device_of
-from murmura.swarm.huggingface import weights
+from murmura.swarm.huggingface import stored
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 from testkit.swarm.data.corpus.runs import new
@@ -42,7 +42,7 @@ def test_the_memory_of_training_is_enough(card, base, tmp_path, monkeypatch, bit
     expected = logits_of(open_export(tmp_path / "tuned", "cpu").model)
 
     on_card = []
-    monkeypatch.setattr(weights, "check_interrupt", lambda: on_card.append(card.used))
+    monkeypatch.setattr(stored, "check_interrupt", lambda: on_card.append(card.used))
     model = open_export(tmp_path / "tuned", SETTING).model
     assert on_card[-1] - on_card[0] > 0.9 * (card.used - on_card[0])  # before the last is read
     assert logits_of(model).dist(expected) < 0.05 * expected.norm()
