@@ -20,6 +20,7 @@ import transformers
 import trio
 
 import murmura
+from murmura.node.stored.forecast import cpu_speed
 from testkit.fakes.host import MemoryNetwork
 from testkit.world.disk import Disks
 from testkit.world.internet import Internet
@@ -41,6 +42,8 @@ _SMALL_SCALE: Final = {
     "murmura.swarm.learner.sample.LENGTH_BYTES": 4,
 }
 """As in a real run, the look-ahead is much less than a shard, and a sample costs less than a step."""
+_CORE_FLOPS: Final = 5e10
+"""Replaces the real CPU's speed in forecasts, which differs from one measurement to the next."""
 _NOT_LOADED: Final = ("__main__", ".dht.process", ".light", ".script", ".serving", ".http", ".demo")
 
 
@@ -139,6 +142,7 @@ def _enter(folder: Path) -> None:
     warnings.simplefilter("ignore")
     for name, value in _SMALL_SCALE.items():
         mock.patch(name, value).start()
+    mock.patch.object(cpu_speed, "core_flops", return_value=_CORE_FLOPS).start()
 
 
 def _describe(node: Node) -> str:
