@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.contributions.ledger import Stepping
@@ -20,6 +20,9 @@ from murmura.swarm.planning.estimates import StepLoad as StepLoad
 from murmura.swarm.planning.estimates import StepTime as StepTime
 from murmura.swarm.planning.tables import ModeTable
 from murmura.swarm.units import Unit
+
+if TYPE_CHECKING:
+    from murmura.swarm.state.inventory import StoredRun
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -204,6 +207,8 @@ class ModeInfo:
     """The keys that the run's other settings leave without effect."""
     disputed_after: Callable[[Path, RunSpec], int | None] = lambda folder, run: None
     """Reads from the run directory the last step without an accused host's work, if one is accused."""
+    set_aside_faulty: Callable[[StoredRun, Sequence[Path]], StoredRun] = lambda stored, _: stored
+    """Moves states to `StoredRun.faulty`, according to what any of these run directories records."""
     last_members: Callable[[Path], frozenset[PeerID]] = lambda folder: frozenset()
     """Reads from the run directory who the members were when this node last left the run."""
     authors: Callable[[Path], Mapping[PeerID, bool]] = lambda folder: {}

@@ -72,7 +72,9 @@ def _of_node(paths: Paths, entry: Entry) -> list[Surplus]:
     if not needs_older and (needed := _needed(stored, run)):
         needed |= {checkpoint for _, checkpoint in starting_points(paths, entry)}
         older = [
-            c for c in stored.checkpoints if c.folder.parent.name == FOLDER and c not in needed
+            c
+            for c in (*stored.checkpoints, *stored.faulty)
+            if c.folder.parent.name == FOLDER and c not in needed
         ]
         files = tuple(file for c in older for file in (c.manifest_file, c.file))
         found += [

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from murmura.node.machine.host.paths import KEPT_RUN, Paths
+from murmura.node.modes import info_of
 from murmura.node.stored.run.disk import stored_spec
 from murmura.node.stored.run.last_run import addressed_run
 from murmura.node.stored.run.siblings import node_folders
@@ -23,17 +24,28 @@ if TYPE_CHECKING:
 def stored_runs(state_dir: Path, also: Sequence[Path] = ()) -> Iterator[StoredRun]:
     """Yield the runs in a state directory, and then those in others, once for each device's node."""
     runs = (run for path in (state_dir, *also) for run in sorted(path.absolute().glob("runs/*")))
+    found = []
     for folder in {each.resolve(): each for run in runs for each in node_folders(run)}.values():
         try:
             run_id = RunID.from_text(folder.name)
         except ValueError:
             continue
-        yield read_stored(folder, run_id)
+        found.append(read_inventory(folder, run_id, _spec(folder, run_id)))
+    for stored in found:
+        yield without_faulty_work(stored, found)
 
 
 def read_stored(folder: Path, run_id: RunID) -> StoredRun:
     """Raises NodeError if the run's amendments are damaged."""
-    return read_inventory(folder, run_id, _spec(folder, run_id))
+    return without_faulty_work(read_inventory(folder, run_id, _spec(folder, run_id)))
+
+
+def without_faulty_work(stored: StoredRun, others: Sequence[StoredRun] = ()) -> StoredRun:
+    """Set aside a suspended host's work. Another directory of the run may record the suspension."""
+    if (run := stored.spec) is None:
+        return stored
+    same = {each.folder for each in others if each.spec and each.spec.phase_id == run.phase_id}
+    return info_of(run.mode).set_aside_faulty(stored, sorted({stored.folder, *same}))
 
 
 def last_spec(paths: Paths) -> RunSpec | None:

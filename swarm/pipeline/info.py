@@ -12,6 +12,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
+from murmura.swarm.pipeline.audits.faulty_work import set_aside_faulty
 from murmura.swarm.pipeline.audits.state_file import disputed_after
 from murmura.swarm.pipeline.planning.defaults import DEFAULT_TABLE
 from murmura.swarm.pipeline.planning.forecast import forecast
@@ -189,6 +190,7 @@ INFO: Final = ModeInfo(
     weights_sha256=lambda run: run.settings(PipelineSpec).weights_sha256,
     last_members=last_members,
     disputed_after=disputed_after,
+    set_aside_faulty=set_aside_faulty,
     waits_for=waits_for,
     history_files=("records.*", "vote.*", "audits.*"),
     checkpoint_parts=checkpoint_parts,

@@ -46,6 +46,8 @@ class StoredRun:
     start: StartFile | None = None
     final: FinalRecord | None = None
     """None in a run that is unfinished, or that an earlier release has finished."""
+    faulty: list[Checkpoint] = field(default_factory=list)
+    """States with a suspended host's work, which `ModeInfo.set_aside_faulty` has moved here."""
 
     @property
     def states(self) -> list[Checkpoint]:
@@ -54,7 +56,7 @@ class StoredRun:
 
     @property
     def has_weights(self) -> bool:
-        return bool(self.states or self.best or self.start)
+        return bool(self.states or self.best or self.start or self.faulty)
 
 
 def inventory_of(folder: Path, run: RunSpec) -> StoredRun:

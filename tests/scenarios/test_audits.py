@@ -38,8 +38,12 @@ async def final_model(world, *nodes):
     return model_hash(nodes[0].files / "final")
 
 
-async def exported(node):
-    return json.loads(await node.output(f"export {node.files}/export --json"))
+async def exported(node, flags=""):
+    return json.loads(await node.output(f"export {node.files}/export --json {flags}"))
+
+
+def also(nodes):
+    return " ".join(f"--also {node.state_dir}" for node in nodes)
 
 
 @pytest.fixture(scope="module")
@@ -85,6 +89,53 @@ def test_a_fault_from_the_start_returns_the_run_to_its_initial_state(sound_model
         return await final_model(world, owner, other)
 
     assert play(scenario) == sound_model
+
+
+def test_stopped_nodes_do_not_offer_an_undone_step_as_the_result(sound_model):
+    async def scenario(world):
+        run, hosts = await start(world)
+        owner, faulty, other = hosts
+        set_fault(faulty, NEGATED)
+        await world.until(lambda: named(owner, "suspensions") and owner.step == 1)
+        await trio.sleep(30)
+        for host in hosts:
+            await host.stop()
+        for host in owner, faulty:
+            assert (await exported(host, f"--best {also(hosts)}"))["step"] == 0
+            assert (await exported(host, also(hosts)))["step"] == 1
+            (row,) = json.loads(await host.output("runs --json"))["runs"]
+            assert (row["state"], row["step"]) == ("stopped", 1)
+        listed = json.loads(await owner.output(f"checkpoints list --json {also(hosts)}"))
+        assert {row["step"] for row in listed["checkpoints"] if row["superseded"]} == {10}
+        assert 10 not in [each["step"] for each in listed["starts"]]
+        named_step = await owner.murmura(f"checkpoints export undone --step 10 {also(hosts)}")
+        assert named_step.code == 0
+        assert "may be damaged" in named_step.stderr
+
+        for host in owner, other:
+            await host.output("runs prune --yes")
+            host.start()
+        await trio.sleep(60)
+        await run.join(world.node("d"), owner)
+        await final_model(world, owner, other)
+        await exported(faulty, also(hosts))
+        return model_hash(faulty.files / "export")
+
+    assert play(scenario) == sound_model
+
+
+def test_an_export_says_so_if_every_stored_step_is_undone():
+    async def scenario(world):
+        hosts = await Run(world, THREE).start(a="--stage 0", b="--stage 1", c="--stage 2")
+        set_fault(hosts[1], NEGATED)
+        await world.until(lambda: named(hosts[0], "suspensions") and hosts[0].step == 0)
+        await hosts[1].stop()
+        for host in hosts[:2]:
+            refused = await host.murmura(f"export undone {also(hosts)}")
+            assert refused.code == 1
+            assert "every stored step has a faulty host's work" in refused.stderr
+
+    play(scenario)
 
 
 def test_a_repaired_host_returns_after_its_suspension(sound_model):

@@ -30,6 +30,7 @@ from murmura.protocols.run.judging import remedy
 from murmura.protocols.validation import ValidationHistory
 from murmura.swarm.answers.stored import stored_answers
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
+from murmura.swarm.state.checkpoint import Checkpoint
 from murmura.swarm.state.inventory import StoredRun
 
 
@@ -83,14 +84,15 @@ def export_file(path: Path, file: Path, state_dir: Path) -> dict[str, Any]:
         alone = replace(
             run, checkpoints=[], copies=[], best={}, start=None, history=ValidationHistory()
         )
-        for found in (run.checkpoints, run.abandoned, list(run.best.values())):
+        for found in (run.checkpoints, run.faulty, run.abandoned, list(run.best.values())):
             step = next((c.manifest.version for c in found if c.file.with_suffix("") == stem), None)
             if step is None:
                 continue
             best = {p: c for p, c in run.best.items() if c in found and p.validation.step == step}
             if best:
                 return export_runs(path, [replace(alone, best=best)], best=True)
-            return export_runs(path, [replace(alone, checkpoints=found)], step=step)
+            sound = [] if found is run.faulty else found
+            return export_runs(path, [replace(alone, checkpoints=sound)], step=step)
     raise NodeError(f"{file} is not an intact checkpoint", "`murmura checkpoints list` shows them")
 
 
@@ -130,8 +132,7 @@ def export_runs(
     from murmura.node.stored.exports.checkpoints import export_checkpoints
 
     runs = [run for run in runs if run.run_id == spec.run_id]
-    found = [checkpoint for run in runs for checkpoint in run.states]
-    warnings = []
+    found, warnings = _usable_states(runs, step, best=best)
     histories = [run.history for run in runs]
     folder = runs[0].folder
     if diverged := [h.diverged_at for h in histories if h.diverged_at is not None]:
@@ -178,6 +179,22 @@ def export_runs(
     if store is not None and store.newest().phases != store.active().phases:
         warnings.append("this model is from before the last amendment, which `murmura run` applies")
     return facts | {"warnings": warnings}
+
+
+def _usable_states(
+    runs: Sequence[StoredRun], step: int | None, *, best: bool
+) -> tuple[list[Checkpoint], list[str]]:
+    """Return the states and any warning. A faulty host's work is used only if its step is named."""
+    found = [checkpoint for run in runs for checkpoint in run.states]
+    faulty = [checkpoint for run in runs for checkpoint in run.faulty]
+    if step in {c.manifest.version for c in faulty} - {c.manifest.version for c in found}:
+        return faulty, [f"step {step:,} has a faulty host's work, so this model may be damaged"]
+    if faulty and not (found or best or any(run.start for run in runs)):
+        raise NodeError(
+            "every stored step has a faulty host's work, and must be trained again",
+            "resume the run with `murmura run`, and see `murmura status`",
+        )
+    return found, []
 
 
 def _without_outdated_devices(runs: Sequence[StoredRun]) -> list[StoredRun]:

@@ -59,6 +59,21 @@ def is_undone(item: Finding | Suspension, record: Record) -> bool:
     return term < record.epoch and not leads_to(record, term, item.audited_step + 1)
 
 
+def has_faulty_work(suspension: Suspension, record: Record, term: int, step: int) -> bool:
+    """Return whether the state after a step of a term is one that this suspension undoes."""
+    if step <= suspension.audited_step:
+        return False
+    if not is_undone(suspension, record):
+        return term <= record.epoch
+    found_in = suspension.subject.term
+    returns = (
+        each.epoch
+        for each in record.began
+        if each.epoch > found_in and each.step <= suspension.audited_step
+    )
+    return term < min(returns, default=found_in + 1)
+
+
 class Disputes:
     def __init__(self, stored: AuditState) -> None:
         self.statements = list(stored.statements)

@@ -8,6 +8,7 @@ from typing import Final
 
 from murmura.protocols.ids import RunID
 from murmura.protocols.pipeline.audits.disputes import AuditState, Disputes
+from murmura.protocols.pipeline.view import Record
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_record
@@ -33,16 +34,20 @@ def read_state(folder: Path, run: RunSpec) -> AuditState:
     return AuditState()
 
 
+def stored_record(folder: Path) -> Record | None:
+    """Return the newest record in a run's directory, if it is readable. Blocks."""
+    try:
+        return last_record(folder / JOURNAL)
+    except (OSError, SchemaError):
+        return None
+
+
 def disputed_after(folder: Path, run: RunSpec) -> int | None:
     """Return the step after which the stored models have an accused host's work, or None. Blocks."""
     disputes = Disputes(read_state(folder, run))
     if not (disputes.statements or disputes.suspensions):
         return None
-    try:
-        record = last_record(folder / JOURNAL)
-    except (OSError, SchemaError):
-        return None
-    if record is None:
+    if (record := stored_record(folder)) is None:
         return None
     steps = [each.finding.audited_step for each in disputes.open(record)]
     if (confirmed := disputes.step_max(record)) is not None:

@@ -12,7 +12,7 @@ from murmura.protocols.core import Received, Send
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.formats import plain
 from murmura.protocols.pipeline.audits.core import Audits
-from murmura.protocols.pipeline.audits.disputes import AuditState
+from murmura.protocols.pipeline.audits.disputes import AuditState, Suspension, has_faulty_work
 from murmura.protocols.pipeline.audits.events import Examined, Observed, Situation, StepChosen
 from murmura.protocols.pipeline.audits.messages import Finding, Job, Report, StageAudit, Subject
 from murmura.protocols.pipeline.copies import events as copies
@@ -117,6 +117,18 @@ def test_another_rollback_undoes_a_fault_only_if_it_goes_far_enough(step, is_und
     record = replace(RECORD, epoch=1, step=step, began=(Beginning(1, step),))
     core.handle(Observed(1.0, replace(SITUATION, record=record, unix_s=1e6)))
     assert core.halts == core.is_suspended(ME) == (not is_undone)
+
+
+@pytest.mark.parametrize(
+    ("resumed_at", "faulty_terms"),
+    [((), [0]), ((6,), [0, 1]), ((4,), [0]), ((6, 2), [0, 1]), ((4, 4), [0])],
+)
+def test_states_are_faulty_from_the_audited_step_until_the_run_returns(resumed_at, faulty_terms):
+    began = tuple(Beginning(term, step) for term, step in enumerate(resumed_at, 1))
+    record = replace(RECORD, epoch=len(began), step=7, began=began)
+    suspension = Suspension(SUBJECT, audited_step=4, until_unix_s=0.0)
+    for step, expected in (4, []), (5, faulty_terms), (7, faulty_terms):
+        assert [t for t in range(4) if has_faulty_work(suspension, record, t, step)] == expected
 
 
 def situation_at(step, **needs):

@@ -106,7 +106,9 @@ def list_command(*, name: str, folders: tuple[Path, ...], as_json: bool, node: C
     rows = [
         _row(run, checkpoint)
         for run in runs
-        for checkpoint in sorted(run.checkpoints, key=lambda c: -c.manifest.written_unix_s)
+        for checkpoint in sorted(
+            run.checkpoints + run.faulty, key=lambda c: -c.manifest.written_unix_s
+        )
     ]
     best = [_row(run, c, part.validation) for run in runs for part, c in run.best.items()]
     abandoned = [_row(run, checkpoint) for run in runs for checkpoint in run.abandoned]
@@ -197,7 +199,7 @@ def verify_command(*, name: str, as_json: bool, node: ChosenNode) -> int:
     for run in _runs(node, name):
         bad += [_refused_row(item) for item in run.refused + run.best_refused]
         losses = {checkpoint: part.validation for part, checkpoint in run.best.items()}
-        for checkpoint in (*run.checkpoints, *losses, *run.abandoned):
+        for checkpoint in (*run.checkpoints, *run.faulty, *losses, *run.abandoned):
             try:
                 verify(checkpoint)
             except CheckpointRefusedError as error:
@@ -308,7 +310,7 @@ def _row(
 ) -> dict[str, Any]:
     """Describe a checkpoint. `measured` is the evaluation of exactly its parameters, if known."""
     manifest = checkpoint.manifest
-    is_superseded = _is_superseded(run, checkpoint)
+    is_superseded = checkpoint in run.faulty or _is_superseded(run, checkpoint)
     # The history is that of the current lineage.
     is_current = not is_superseded and checkpoint not in run.abandoned
     validation = measured or (run.history.latest_at(manifest.version) if is_current else None)
