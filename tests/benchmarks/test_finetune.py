@@ -2,7 +2,6 @@
 
 import json
 import math
-import os
 import subprocess
 import sys
 
@@ -14,6 +13,7 @@ from benchmarks.finetune.data import copy_rows
 from benchmarks.real_models.nodes import write_run
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.data.corpus.order import sample_at
+from murmura.swarm.system.calls import usable_cores
 from testkit.node.processes import REPOSITORY
 from testkit.swarm.huggingface.families import write_family
 
@@ -39,7 +39,7 @@ def model(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.process
-@pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two cores")
+@pytest.mark.skipif(usable_cores() < 2, reason="needs two cores")
 def test_a_daemon_and_trl_train_the_same_model_and_the_output_is_one_json_object(data, model):
     model = write_family("mistral", model.with_name("other"))  # no newline follows its answers
     command = [sys.executable, "-m", "benchmarks.finetune", "--json"]

@@ -16,7 +16,7 @@ def test_repeats_are_counted_and_the_first_wait_is_not():
 
 @pytest.mark.slow
 def test_the_recipe_is_compared_on_a_short_text(tmp_path, monkeypatch):
-    pytest.importorskip("transformers")
+    pytest.importorskip("transformers", reason="the extra `huggingface` is not installed")
     from benchmarks.pretraining import recipe
 
     assert recipe.speedup(3.5, 3.0, 4.0) == pytest.approx(2**1.5)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import pytest
 import torch
 
-pytest.importorskip("transformers")
+pytest.importorskip("transformers", reason="the extra `huggingface` is not installed")
 
 from transformers import AutoModelForCausalLM, AutoTokenizer, GPT2Config
 

@@ -8,7 +8,7 @@ import pytest
 import torch
 import trio
 
-pytest.importorskip("peft")
+pytest.importorskip("peft", reason="the extra `huggingface` is not installed")
 
 from peft import LoraConfig, get_peft_model
 from transformers import AutoModelForCausalLM

@@ -9,7 +9,7 @@ import pytest
 import torch
 import torch.nn.functional as F
 
-pytest.importorskip("transformers")
+pytest.importorskip("transformers", reason="the extra `huggingface` is not installed")
 
 from transformers import AutoModelForCausalLM, AutoTokenizer
 

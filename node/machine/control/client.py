@@ -62,7 +62,7 @@ def _find_daemon(paths: Paths) -> ControlClient:
 
     while is_restarting(paths, within_s=TIMEOUT_S):
         time.sleep(_POLL_S)
-    return _connect_to_any(paths)
+    return _connect_to_any(paths)  # even without a mark, because a restart may have just ended
 
 
 def _connect_to_any(paths: Paths) -> ControlClient:

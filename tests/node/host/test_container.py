@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 from murmura.node.machine.host.container import cores_available, memory_limit_bytes
+from murmura.swarm.system.calls import usable_cores
 
-CORES = len(os.sched_getaffinity(0))
+CORES = usable_cores()
 
 
 def lay_out(folder: Path, ours: str, files: dict[str, str]) -> tuple[Path, Path]:

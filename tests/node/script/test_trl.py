@@ -13,7 +13,7 @@ from murmura.node.errors import ConfigError
 from testkit.node.script.attaching import TOGETHER, make_model, run_of, train
 from testkit.node.script.scripts import play
 
-peft = pytest.importorskip("peft")
+peft = pytest.importorskip("peft", reason="the extra `huggingface` is not installed")
 pytestmark = pytest.mark.filterwarnings("ignore")  # the libraries' own
 
 

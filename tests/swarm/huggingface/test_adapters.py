@@ -36,7 +36,7 @@ def with_targets(spec: HuggingFaceSpec, *targets: str) -> HuggingFaceSpec:
 
 
 def test_adapters_are_trained_and_read_by_others(tmp_path: Path) -> None:
-    peft = pytest.importorskip("peft")
+    peft = pytest.importorskip("peft", reason="the extra `huggingface` is not installed")
     folder = make_folder(tmp_path / "model", tie_word_embeddings=True)
     run = run_with(folder, write_letters(tmp_path / "letters"), rank=8, steps=40)
     run = dataclasses.replace(run, optimizer=faster(run.optimizer))
@@ -73,7 +73,7 @@ def test_adapters_are_trained_and_read_by_others(tmp_path: Path) -> None:
 def test_a_base_model_from_peers_gets_the_name_of_an_identical_one_in_the_hub_cache(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    peft = pytest.importorskip("peft")
+    peft = pytest.importorskip("peft", reason="the extra `huggingface` is not installed")
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path / "hub"))
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", True)
     folder, path = make_folder(tmp_path / "model"), tmp_path / "adapters"

@@ -1,6 +1,6 @@
 import pytest
 
-pytest.importorskip("transformers")
+pytest.importorskip("transformers", reason="the extra `huggingface` is not installed")
 
 import transformers
 

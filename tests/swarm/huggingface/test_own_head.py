@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-pytest.importorskip("transformers")
+pytest.importorskip("transformers", reason="the extra `huggingface` is not installed")
 
 import transformers
 from safetensors.torch import load_file, save_file

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import torch
 
-pytest.importorskip("peft")
+pytest.importorskip("peft", reason="the extra `huggingface` is not installed")
 
 from peft import AutoPeftModelForCausalLM
 from safetensors.torch import load_file, save_file

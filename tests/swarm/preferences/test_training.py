@@ -7,7 +7,7 @@ import pytest
 import torch
 import torch.nn.functional as F
 
-pytest.importorskip("peft")
+pytest.importorskip("peft", reason="the extra `huggingface` is not installed")
 
 from peft import PeftModel
 from transformers import AutoModelForCausalLM
