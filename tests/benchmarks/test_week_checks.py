@@ -2,17 +2,26 @@
 
 import dataclasses
 import itertools
+import random
+from unittest import mock
 
 import pytest
 import trio
 
+from benchmarks.week.checks.holdings import first_sound_term, run_of, whole_step
+from benchmarks.week.checks.results import Results
 from benchmarks.week.findings import FAILURES
+from benchmarks.week.group import Group
 from benchmarks.week.plans import Pair, Plan
 from benchmarks.week.week import play_week
 from murmura.node.errors import NodeError
 from murmura.swarm.export import single_file
 from murmura.swarm.hosting.progress import advance
 from murmura.swarm.mode import Handover
+from testkit.attacks.stages import FAULTS
+from testkit.world.faulty_stages import named, set_fault
+from testkit.world.kinds import KINDS
+from testkit.world.world import play
 
 GOSSIP = Plan("gossip", "guests", progress=0.5)
 MIXTURE = Plan("moe", "guests")
@@ -152,3 +161,28 @@ def test_a_faulty_host_is_named_and_the_run_survives_a_further_failure():
     findings = play_week(during("faulty_host", "kill", MIXTURE, gap_s=30), seed=0)
     assert not findings.failures
     assert findings.counts["faulty_hosts_named"]
+
+
+@pytest.mark.slow
+def test_steps_that_audits_have_undone_do_not_count_as_a_model():
+    async def scenario(world):
+        group = Group(world, KINDS["pipeline, replicas"], "guests", random.Random(0), "")
+        results = Results(group)
+        machine, other, _ = await group.run.start(a="--device cpu,cpu", b="", c="")
+        set_fault(machine, FAULTS["negated gradient"])
+        await world.until(lambda: named(machine, "suspensions"))
+        await trio.sleep(1.1)
+        await machine.stop()
+        assert whole_step(machine, run_of(machine))
+        assert "faulty host's work" in (await machine.murmura("export undone")).stderr
+        await results.export(machine)
+        assert not group.findings.failures
+
+        await world.until(lambda: other.progress.finished)
+        await other.stop()
+        assert first_sound_term(other, run_of(other))
+        with mock.patch("murmura.node.commands.results.stored_export.export_runs", refuse):
+            await results.export(other)
+        assert "failed_exports" in group.findings.failures
+
+    play(scenario)

@@ -20,13 +20,14 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.routed.card import Card
 from murmura.protocols.run import RunSpec
+from murmura.swarm.pipeline.audits.state_file import read_state
 from murmura.swarm.routed.store import ExpertStore
 from murmura.swarm.state.checkpoint import FOLDER, WHOLE, CheckpointRefusedError, read_manifest
 from testkit.world.node import Node
 
 SPLIT_MODES: Final = ("pipeline", "moe")
-_manifests: Final[dict[Path, tuple[str, int]]] = {}
-"""The part and version of each manifest that has been read. Both are also in its path."""
+_manifests: Final[dict[Path, tuple[str, int, int]]] = {}
+"""The part, term and version of each manifest that has been read. They are also in its path."""
 
 
 def folder_of(node: Node, run: RunSpec) -> Path:
@@ -60,7 +61,20 @@ def round_steps(run: RunSpec) -> int:
     return math.ceil(run.training.steps / ROUNDS_MIN) if spec.recipe else spec.local_steps
 
 
-def stored_versions(node: Node, run: RunSpec) -> dict[str, set[int]]:
+def first_sound_term(node: Node, run: RunSpec) -> int:
+    """Return the term after the last one in which audits have undone every step of the run."""
+    return max(
+        (
+            suspension.subject.term + 1
+            for each in node.with_further
+            for suspension in read_state(folder_of(each, run), run).suspensions
+            if suspension.audited_step == 0
+        ),
+        default=0,
+    )
+
+
+def stored_versions(node: Node, run: RunSpec, from_term: int = 0) -> dict[str, set[int]]:
     """Return the versions of each part among a machine's checkpoints, copies and backups."""
     parts = info_of(run.mode).checkpoint_parts(run)
     found = defaultdict(set)
@@ -69,9 +83,9 @@ def stored_versions(node: Node, run: RunSpec) -> dict[str, set[int]]:
             with suppress(CheckpointRefusedError):
                 if path not in _manifests:
                     manifest = read_manifest(path, run.run_id)
-                    _manifests[path] = manifest.part, manifest.version
-                part, version = _manifests[path]
-                if part in parts and "best" not in path.parts:
+                    _manifests[path] = manifest.part, manifest.epoch, manifest.version
+                part, term, version = _manifests[path]
+                if part in parts and term >= from_term and "best" not in path.parts:
                     found[part].add(_capped(run, version))
     return dict(found)
 
@@ -84,9 +98,9 @@ def live_versions(node: Node) -> dict[str, int]:
     return {p.name: _capped(node.run, p.version) for p in node.mode.parts() if p.name in parts}
 
 
-def whole_step(node: Node, run: RunSpec) -> int | None:
+def whole_step(node: Node, run: RunSpec, from_term: int = 0) -> int | None:
     """Return the last step of which a node's disk has every part."""
-    stored = stored_versions(node, run)
+    stored = stored_versions(node, run, from_term)
     versions = [stored.get(part, set()) for part in info_of(run.mode).checkpoint_parts(run)]
     return max(set.intersection(*versions), default=None) if versions else None
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from benchmarks.week.checks.holdings import (
     SPLIT_MODES,
+    first_sound_term,
     folder_of,
     has_final_model,
     revision_of,
@@ -34,14 +35,14 @@ class Results:
         self._numbers = itertools.count()
         self._final: dict[object, str] = {}
         """The hash of each revision's final model."""
-        self._holders: set[tuple[Node, str]] = set()
-        """The nodes that have stored a whole model, with the name of its run."""
+        self._holders: set[tuple[Node, str, int]] = set()
+        """The nodes that have stored a whole model, with its run's name and `first_sound_term`."""
         self._finishers: set[tuple[Node, object]] = set()
         """The nodes that have stored the final model of a revision."""
 
     def forget(self, node: Node) -> None:
         """Its operator has deleted its checkpoints."""
-        self._holders = {pair for pair in self._holders if pair[0] is not node}
+        self._holders = {each for each in self._holders if each[0] is not node}
         self._finishers = {pair for pair in self._finishers if pair[0] is not node}
 
     async def export(self, node: Node) -> str | None:
@@ -85,7 +86,7 @@ class Results:
                 continue
             # `agree` has compared its export. A full disk may have refused the others' parts.
             if has_final_model(node, run) or (node.has_ended_job and run.mode in SPLIT_MODES):
-                self._holders.add((node, run.name))
+                self._holders.add((node, run.name, first_sound_term(node, run)))
                 self._finishers.add((node, revision_of(run)))
             else:
                 yield f"{node} has not stored the final model"
@@ -125,9 +126,10 @@ class Results:
         if run.mode == "routed":
             has_base = (folder_of(node, run) / "model").exists()
             return has_base and bool(routed_experts(node, run)) and not self._group.to_undo
-        if whole_step(node, run):
-            self._holders.add((node, run.name))
-        return (node, run.name) in self._holders
+        term = first_sound_term(node, run)
+        if whole_step(node, run, term):
+            self._holders.add((node, run.name, term))
+        return (node, run.name, term) in self._holders
 
     def _compare(self, run: RunSpec, path: Path) -> str:
         found = model_hash(path)
