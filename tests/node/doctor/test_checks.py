@@ -87,7 +87,7 @@ def test_room_for_checkpoints_is_compared_with_the_disk(
     kept = tmp_path / "node" / "runs" / "ab" / "checkpoints"
     kept.mkdir(parents=True)
     (kept / "model").write_bytes(bytes(3 << 20))
-    assert "checkpoints take 3.1 MB" in findings(tmp_path)["disk space"].detail
+    assert "take 3.1 MB, of which `murmura runs prune`" in findings(tmp_path)["disk space"].detail
 
 
 def status_of_running(**network: Any) -> dict[str, Any]:
