@@ -17,6 +17,8 @@ from murmura.protocols.run.model import AdaptersSpec, Ancestor, HuggingFaceSpec,
 from murmura.protocols.run.training import Goal
 from murmura.protocols.run.traits import Feature
 
+DEFAULT_RANK: Final = 16
+"""For a run that needs adapters, although the user has named no rank."""
 EXPERT_RANK: Final = 16
 DEFAULT_TOKENIZER: Final = "HuggingFaceTB/SmolLM2-135M"
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Literal
 
-from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.choices import DEFAULT_RANK, Choices
 from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.drafting import draft_run
 from murmura.node.commands.create.findings import Findings
@@ -22,7 +22,6 @@ from murmura.swarm.pipeline.planning.forecast import forecast_of
 if TYPE_CHECKING:
     from murmura.node.commands.create.model_folder import ModelFolder
 
-_RANK: Final = 16
 _STAGES_MAX: Final = 64
 
 
@@ -157,7 +156,7 @@ class Fitter:
             yield replace(setup, optimizer_bits=setup.optimizer_bits or 8)
             if setup.optimizer_bits or not self.pretrained:
                 return
-            yield (setup := replace(setup, rank=_RANK))
+            yield (setup := replace(setup, rank=DEFAULT_RANK))
         if setup.base_bits is None:
             yield replace(setup, base_bits=16)
             yield replace(setup, base_bits=8)
@@ -215,7 +214,7 @@ class Fitter:
 
     def _alternatives(self, wanted: Setup, besides: Setup | None = None) -> str:
         model = self.run_of(wanted).model.require(HuggingFaceSpec)
-        free = Setup(rank=min(wanted.rank, _RANK), stages=wanted.stages)
+        free = Setup(rank=min(wanted.rank, DEFAULT_RANK), stages=wanted.stages)
         found = [None if besides else self._first(self._cheaper(free))]
         if self.may_split and len(self.machines) == 1 and not self.speeds:
             counts = range(max(2, wanted.stages + 1), min(model.layers, _STAGES_MAX) + 1)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.choices import DEFAULT_RANK, Choices
 from murmura.node.commands.create.findings import Dataset
 from murmura.node.errors import ConfigError
 from murmura.protocols.run.data import ColumnsSpec
@@ -16,7 +16,6 @@ from murmura.protocols.shown import shown
 from murmura.swarm.data.examples.pair_tables import pair_columns, rating_column
 from murmura.swarm.planning.tables import Commented, Table
 
-_RANK: Final = 16
 _NAMING: Final = "`murmura new PATH --answer-column NAME --rejected-column NAME`"
 
 
@@ -58,7 +57,9 @@ def preference_columns(
 
 def with_adapters(choices: Choices, data: Dataset) -> Choices:
     """Preferences train adapters, so that the reference model takes no memory of its own."""
-    return replace(choices, rank=choices.rank or _RANK) if data.teach == "preferences" else choices
+    if data.teach != "preferences":
+        return choices
+    return replace(choices, rank=choices.rank or DEFAULT_RANK)
 
 
 def preference_keys(data: Dataset) -> Table:
