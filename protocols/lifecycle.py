@@ -331,5 +331,5 @@ class Lifecycle:
                 return []
             self._redialled_s = event.now_s
             return [Redial()]
-        reason = f"no peer for {lonely_s:.0f} s"
+        reason = f"no peer for at least {lonely_s:.0f} s"  # shown for as long as the state lasts
         return self._enter(LifecycleState.ISOLATED, event.now_s, reason, Redial())

@@ -108,6 +108,7 @@ def test_a_node_without_peers_is_isolated_after_the_time_it_was_given() -> None:
     assert states_of(effects) == [LifecycleState.ISOLATED]
     assert Redial() in effects
     assert lifecycle.handle(PeersCounted(200, 0)) == []  # said once
+    assert lifecycle.snapshot.reason == f"no peer for at least {ISOLATED_AFTER_S:.0f} s"
 
 
 def test_a_node_that_is_told_all_the_time_that_it_may_train_still_notices_that_it_is_alone() -> (
