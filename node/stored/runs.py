@@ -32,15 +32,15 @@ def stored_runs(state_dir: Path, also: Sequence[Path] = ()) -> Iterator[StoredRu
             continue
         found.append(read_inventory(folder, run_id, _spec(folder, run_id)))
     for stored in found:
-        yield without_faulty_work(stored, found)
+        yield _without_faulty_work(stored, found)
 
 
 def read_stored(folder: Path, run_id: RunID) -> StoredRun:
     """Raises NodeError if the run's amendments are damaged."""
-    return without_faulty_work(read_inventory(folder, run_id, _spec(folder, run_id)))
+    return _without_faulty_work(read_inventory(folder, run_id, _spec(folder, run_id)))
 
 
-def without_faulty_work(stored: StoredRun, others: Sequence[StoredRun] = ()) -> StoredRun:
+def _without_faulty_work(stored: StoredRun, others: Sequence[StoredRun] = ()) -> StoredRun:
     """Set aside a suspended host's work. Another directory of the run may record the suspension."""
     if (run := stored.spec) is None:
         return stored
