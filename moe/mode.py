@@ -361,6 +361,14 @@ class MoeMode:
                 await trio.sleep(_LOOK_S)
         return not self._unhosted
 
+    async def _wait_for_sound_hosts(self, timeout_s: float) -> bool:
+        """This node still sees itself as the host of faulty experts, but does not compute with them."""
+        with trio.move_on_after(timeout_s):
+            while self._unhosted or self._has_faulty_experts:  # noqa: ASYNC110 - polls
+                await trio.sleep(_LOOK_S)
+            return True
+        return False
+
     async def _look_until_begun(self, peer: ExpertPeer) -> None:
         """Look for other nodes and experts every second until all experts are alive."""
         while self._unhosted and self.final_name() is None:
@@ -519,12 +527,16 @@ class MoeMode:
         has_room = len(core.own) < core.capacity or any(n > 0 for n in core.spare().values())
         return not has_room and self._unhosted > 0
 
+    @property
+    def _has_faulty_experts(self) -> bool:
+        return bool(self._placing and self._placing.core.is_excluded and self._placing.core.own)
+
     def _waiting_for(self) -> str | None:
         gossip = self._trunk.gossip
         if self._awaits_holder or (gossip is not None and gossip.core.awaits_holder):
             return MODEL_HOLDER
-        if self._placing and self._placing.core.is_excluded and self._placing.core.own:
-            return "members with room for this node's experts, which were found faulty"
+        if self._has_faulty_experts:
+            return self._missing_experts()
         if gossip is not None:
             if gossip.finished:
                 return self._missing_experts() if self._awaited else COMPLETE
@@ -541,6 +553,8 @@ class MoeMode:
 
     def _missing_experts(self) -> str:
         assert self._placing is not None
+        if self._has_faulty_experts:
+            return "members with room for this node's experts, which were found faulty"
         missing = f"{self._unhosted} of {self._experts} experts that have no host"
         if self._awaited:
             missing = f"a host for {self._awaited}"
@@ -636,7 +650,7 @@ class MoeMode:
         if self._outcome is None:
             raise ExportRefusedError("this node has not started yet")
         exporting = Exporting(
-            self._outcome, self._trunk, self._wait_for_hosts, self._missing_experts
+            self._outcome, self._trunk, self._wait_for_sound_hosts, self._missing_experts
         )
         checkpoint = bool(options.get("checkpoint"))
         try:

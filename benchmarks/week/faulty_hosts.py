@@ -59,7 +59,9 @@ def _blamed_for_stages(node: Node) -> list[str]:
 
 
 def awaits_faulty_host(node: Node) -> bool:
-    """Tell whether a pipeline is halted by an accusation, or may lack the host that it has suspended."""
+    """Tell whether a run is halted by an accusation, or may lack the host that it has excluded."""
+    if node.mode and node.mode.name == "moe":
+        return bool(_blamed_for_experts(node) and node.mode._is_full)
     return bool(node.mode and node.mode.name == "pipeline" and _blamed_for_stages(node))
 
 

@@ -186,3 +186,11 @@ def test_steps_that_audits_have_undone_do_not_count_as_a_model():
         assert "failed_exports" in group.findings.failures
 
     play(scenario)
+
+
+@pytest.mark.slow
+def test_a_mixture_may_wait_while_no_member_has_room_for_a_faulty_hosts_experts():
+    plan = Plan("moe, full machines", "guests", progress=0.3)
+    findings = play_week(during("faulty_host", "service_crash", plan, gap_s=30), seed=0)
+    assert not findings.failures
+    assert findings.counts["faulty_hosts_named"]

@@ -59,6 +59,7 @@ def test_a_faulty_host_does_not_train_on_while_the_others_lack_room():
         trained = faulty.progress.samples_trained
         assert not await world.within(30, lambda: faulty.progress.samples_trained > trained)
         assert "found faulty" in faulty.progress.waiting_for
+        assert "which were found faulty" in (await faulty.murmura("export spoiled", 90)).stderr
         await run.join(world.node("d"), a)
         await world.until(lambda: a.progress.finished and c.progress.finished, 300)
         assert not faulty.mode._peer.server.hosted
