@@ -281,11 +281,13 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             progress,
             in_run=progress.in_run and peer.core.state.ready,
             resting=peer.core.waits_for_peers > 0 and not peer.core.awaits_holder,
-            problems=(*progress.problems, *self._round_problems()),
             samples_trained=self._local.recent.samples_trained,
             warnings=(*progress.warnings, *self._warnings(peer)),
         )
-        return peer.workload.annotate(progress)
+        progress = peer.workload.annotate(progress)
+        has_rounds = not peer.core.finished and progress.role != "standby"
+        problems = self._round_problems(peer.core.state.missed_in_row if has_rounds else 0)
+        return dataclasses.replace(progress, problems=(*progress.problems, *problems))
 
     def _warnings(self, peer: CollectivePeer) -> Iterator[str]:
         if peer.defence.is_distrusted:
@@ -297,11 +299,10 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         if versions := [apart[member] for member in peer.core.state.contacts if member in apart]:
             yield _SPLIT.format(members=counted(len(versions), "member"), step=max(versions))
 
-    def _round_problems(self) -> Iterator[str]:
+    def _round_problems(self, missed: int) -> Iterator[str]:
         """Yield a problem if several rounds in a row were missed, or the run has outgrown one group."""
         if not self._spec.recipe and len(self._claims) >= self._spec.group_max:
             yield _CROWDED
-        missed = self._peer.core.state.missed_in_row if self._peer is not None else 0
         if missed > _MISSED_MAX:
             yield f"the last {missed} rounds were missed"
 

@@ -3,6 +3,7 @@
 import re
 import shutil
 import time
+from unittest import mock
 
 import pytest
 import trio
@@ -177,5 +178,22 @@ def test_an_export_of_a_named_run_advises_exports_of_that_run(monkeypatch):
         shutil.rmtree(next(a.state_dir.glob("runs/*/checkpoints/best")))
         refusal = await a.murmura("export first four --best")
         assert "`murmura checkpoints export --run=first PATH" in refusal.stderr
+
+    play(scenario)
+
+
+def test_missed_rounds_are_a_problem_only_while_a_member_should_average():
+    def problems_after_misses(node):
+        with mock.patch.object(node.mode._peer.core.state, "missed_in_row", 4):
+            return node.progress.problems
+
+    async def scenario(world):
+        nodes = await Run(world, KINDS["collective, shards, reserve"]).start(a="", b="", c="")
+        await world.until(lambda: any(node.progress.role == "standby" for node in nodes))
+        seated, _, in_reserve = sorted(nodes, key=lambda node: node.progress.role == "standby")
+        assert problems_after_misses(seated) == ("the last 4 rounds were missed",)
+        assert not problems_after_misses(in_reserve)
+        await world.until(lambda: seated.progress.finished)
+        assert not problems_after_misses(seated)
 
     play(scenario)
