@@ -52,6 +52,12 @@ def surplus_of(paths: Paths, entry: Entry) -> list[Surplus]:
     return [Surplus(description, files) for description, files in found.items()]
 
 
+def needs_older_checkpoints(entry: Entry, state: str) -> bool:
+    """Stages resume from a step that all hosts have, and a diverged run has to be rewound."""
+    has_stages = bool(entry.spec and info_of(entry.spec.mode).stages(entry.spec))
+    return state == "diverged" or (state == "stopped" and has_stages)
+
+
 def _of_node(paths: Paths, entry: Entry) -> list[Surplus]:
     state = summarize(entry)["state"]
     if state == "incomplete":
@@ -67,9 +73,7 @@ def _of_node(paths: Paths, entry: Entry) -> list[Surplus]:
         Surplus("cached shards and partial downloads", existing(*_DOWNLOADS)),
         Surplus("cached quantized weights", existing(QUANTIZED)),
     ]
-    # Stages resume from a step that all hosts have, and a diverged run has to be rewound.
-    needs_older = state == "diverged" or (state != "finished" and info_of(run.mode).stages(run))
-    if not needs_older and (needed := _needed(stored, run)):
+    if not needs_older_checkpoints(entry, state) and (needed := _needed(stored, run)):
         needed |= {checkpoint for _, checkpoint in starting_points(paths, entry)}
         older = [
             c

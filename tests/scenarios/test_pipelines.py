@@ -257,3 +257,23 @@ def test_a_run_resumes_if_its_last_member_had_joined_after_the_last_step():
         await world.until(lambda: owner.step == late.step == 8)
 
     play(scenario)
+
+
+def test_a_stopped_host_explains_an_older_export_and_what_pruning_keeps():
+    async def scenario(world):
+        owner, member = await Run(world, TWO_STAGES).start(a="--stage 0", b="--stage 1")
+        await world.until(lambda: 0 < copied_step(owner) < owner.step - 1)
+        async with trio.open_nursery() as nursery:
+            for node in owner, member:
+                nursery.start_soon(node.stop)
+        alone = await owner.murmura("export alone")
+        assert "`murmura export PATH --also DIR`" in alone.stderr
+        whole = await owner.murmura(f"export whole --also {member.state_dir}")
+        assert whole.code == 0
+        assert "--also" not in whole.stderr
+        assert "stores nothing" not in whole.stderr
+        mistaken = await owner.murmura(f"export mistaken --also {member.files}")
+        assert f"{member.files} stores nothing of this run" in mistaken.stderr
+        assert "keeps its older checkpoints" in (await owner.murmura("runs prune --yes")).stderr
+
+    play(scenario)

@@ -196,7 +196,9 @@ def _disk(config: NodeConfig, paths: Paths, spec: RunSpec | None) -> Finding:
     taken = sum(map(checkpoint_bytes, paths.state_dir.glob("runs/*")))
     said = f"{size_text(free)} are free"
     if taken:
-        said += f"; checkpoints take {size_text(taken)}, of which `murmura runs prune` deletes the older ones"
+        said += (
+            f"; checkpoints take {size_text(taken)}, of which `murmura runs prune` may free some"
+        )
     return Finding("disk space", free >= wanted, said, hint)
 
 

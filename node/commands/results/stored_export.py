@@ -60,7 +60,13 @@ def export_last_run(
     # A host may have vanished after the last step, so that the run has to return to a copy.
     may_return = any(run.copies and run.final is None for run in runs)
     final = step is None and not may_return
-    return export_runs(path, runs, options, step=step, best=best, final=final)
+    facts = export_runs(path, runs, options, step=step, best=best, final=final)
+    facts["warnings"] += [
+        f"{folder} stores nothing of this run"
+        for folder in also
+        if not (folder / "runs" / str(last)).is_dir()
+    ]
+    return facts
 
 
 def _export_finished(
@@ -165,6 +171,12 @@ def export_runs(
             f"this is step {facts['step']:,} of {spec.training.steps:,}, not the final model;"
             " `murmura run` resumes the run or catches up with its peers"
         )
+        newest = max((checkpoint.manifest.version for checkpoint in found), default=0)
+        if info_of(spec.mode).stages(spec) and newest > facts["step"]:
+            warnings.append(
+                f"only some stages of step {newest:,} were found; `murmura export PATH --also DIR`"
+                " reads the others from their hosts' state directories"
+            )
     audited = info_of(spec.mode).disputed_after(folder, spec)
     if audited is not None and audited < facts["step"]:
         warnings.append(

@@ -142,7 +142,7 @@ def list_command(*, name: str, folders: tuple[Path, ...], as_json: bool, node: C
         print_note("no checkpoints here; `murmura runs` shows what else is stored")
     else:
         total = size_text(sum(row["bytes"] for row in rows))
-        print_note(f"{total} in all; `murmura runs prune` deletes the older ones")
+        print_note(f"{total} in all; `murmura runs prune` deletes any that are no longer needed")
     if any(row["part"] == "own" for row in rows):
         print_note("outer: the shared model; own: this node's, with work that is not averaged yet")
     for run in runs:

@@ -14,7 +14,7 @@ from murmura.node.errors import BusyError, NodeError, file_error
 from murmura.node.machine.control.client import running_status
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.catalogue import Entry, catalogue, find_run
-from murmura.node.stored.pruning import Surplus, surplus_of
+from murmura.node.stored.pruning import Surplus, needs_older_checkpoints, surplus_of
 from murmura.node.stored.removal import check_unshared, delete_path, losses, remove, reserved
 from murmura.node.stored.run.last_run import last_run_of
 from murmura.node.stored.summary import summarize
@@ -108,6 +108,8 @@ def prune_command(
                     raise
                 print_note(f"skipping {entry.title}, which is running")
                 continue
+            if needs_older_checkpoints(entry, summarize(entry)["state"]):
+                print_note(f"{entry.title} keeps its older checkpoints: it may need them to resume")
             if found := surplus_of(paths, entry):
                 size = sizes[str(entry.run_id)] = sum(item.byte_count for item in found)
                 lines = [f"{item.description} ({size_text(item.byte_count)})" for item in found]
