@@ -82,6 +82,33 @@ def test_the_job_survives_a_pause_a_full_disk_an_amendment_and_a_stop(mode):
     play(scenario)
 
 
+@pytest.mark.parametrize("kind", ["collective", "pipeline, replicas", "gossip, own data"])
+def test_an_earlier_invite_leads_to_the_teams_present_run_with_consent(kind):
+    async def scenario(world):
+        (owner,) = await Run(world, KINDS["gossip"]).start(a="")
+        invite = await owner.invite()
+        second = Run(world, KINDS[kind], "second")
+        await second.write(owner)
+        await owner.output(f"team add {second.file} --now")
+        await world.until(lambda: owner.run and owner.run.name == "second")
+
+        undecided, lender = world.node("b"), world.node("c")
+        undecided.verb = lender.verb = "join"
+        undecided.start(invite)
+        await world.until(lambda: undecided.exit_code == exit_codes.CONFIG, 60)
+        assert "moved on to the run second" in undecided.daemon.stderr
+        assert not any(undecided.state_dir.glob("runs/*"))
+        for node in undecided, lender:
+            node.start(f"{invite} --follow")
+            await world.until(lambda node=node: node.run and node.run.name == "second", 60)
+        if lender.run.has_own_data:
+            assert "needs data" in lender.participation.skip_reason
+        else:
+            await world.until(lambda: lender.step)
+
+    play(scenario)
+
+
 def lacking_peft():
     return mock.patch(
         "murmura.node.stored.forecast.requirements.importlib",

@@ -56,6 +56,20 @@ def checked_costs(run: RunSpec, effective: EffectiveSettings, folder: Path) -> l
     return [title, *_costs(run, config, storage)]
 
 
+def later_costs(run: RunSpec, effective: EffectiveSettings, folder: Path) -> list[str]:
+    """Like `checked_costs`, for the run to which the invite's team has moved."""
+    name = shown(run.name)
+    if not effective.config.follow:
+        raise ConfigError(
+            f"this invite's team has moved on to the run {name}",
+            "ask for a new invite, or use `murmura join INVITE --follow` for all of the team's runs",
+        )
+    moved = f"This invite's team has moved on to the run {name}."
+    if run.has_own_data:  # data never passes to a later run, so the node says why it skips this one
+        return [moved]
+    return [moved, *checked_costs(run, implying(effective, data=""), folder)]
+
+
 def _costs(run: RunSpec, config: NodeConfig, storage: Storage) -> Iterator[str]:
     memory = expected_peak(run, config)
     needs = [f"Memory: about {memory}."] if memory else []

@@ -12,23 +12,34 @@ import trio
 from murmura.node.daemon.assembly.daemon import serve
 from murmura.node.daemon.assembly.startup import Startup, prepared
 from murmura.node.daemon.participation.participation import Participation
+from murmura.node.daemon.team.service import TeamService
 from murmura.node.errors import NodeError, what_a_person_can_fix
 from murmura.node.machine.host.config import EffectiveSettings
+from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.run.model_store import FILE_LIST
-from murmura.protocols.run import RunSpec
+from murmura.node.stored.team.store import Teams
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import RunID
+from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
 from murmura.protocols.run.files import LIST_BYTES_MAX
+from murmura.protocols.team.announcement import content_of
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.state.chunks import FetchError
 
 _LIST_S: Final = 30.0
 """A member that has just started serves the model's file list only once it has hashed the files."""
+_OWN_RUN_S: Final = 10.0
+"""Members that have stayed in the invite's run get this long to answer first."""
 _AGAIN_S: Final = 1.0
 _DONORS_MAX: Final = 8
 
 
 def preview(effective: EffectiveSettings, run_loop: Callable[..., bool] | None = None) -> RunSpec:
-    """Connect as a helper until the run and its model's file list are stored. Raises NodeError."""
+    """Connect as a helper until the run and its model's file list are stored. Raises NodeError.
+
+    If the run's team has moved on, return the team's present run.
+    """
     helper = effective.with_values(
         "preview", host=False, train=False, follow=False, page=False, http_listen="", device="cpu"
     )
@@ -39,9 +50,17 @@ def preview(effective: EffectiveSettings, run_loop: Callable[..., bool] | None =
             if group.subgroup(KeyboardInterrupt):
                 raise KeyboardInterrupt from group
             raise what_a_person_can_fix(group) from group
-        if startup.membership.spec is None:
-            raise NodeError("stopped before a member of the run answered")
-        return startup.membership.spec
+        return startup.membership.spec or _later_run(effective.paths, startup.membership.run_id)
+
+
+def _later_run(paths: Paths, run_id: RunID) -> RunSpec:
+    team = Teams(paths).of_run(run_id)
+    if team is None or (later := content_of(team.newest)).run == run_id:
+        raise NodeError("stopped before a member of the run answered")
+    try:
+        return run_from_canonical_bytes_untrusted(later.canonical, later.run)
+    except RemoteProtocolError as error:
+        raise NodeError(f"the team has moved to a later run: {error.reason}") from error
 
 
 async def _visit(startup: Startup, **seams: Any) -> bool:
@@ -49,10 +68,29 @@ async def _visit(startup: Startup, **seams: Any) -> bool:
 
         def opened(participation: Participation) -> None:
             nursery.start_soon(_fetch_and_stop, participation)
+            nursery.start_soon(_stop_if_moved, participation)
 
         await serve(startup, build_services=lambda _: (), opened=opened, **seams)
         nursery.cancel_scope.cancel()
     return False
+
+
+async def _stop_if_moved(participation: Participation) -> None:
+    """The members of a later run answer an earlier invite only through the team's service."""
+    machine = participation.machine
+    is_known = participation.joining.run_known.is_set
+    await trio.sleep(_OWN_RUN_S)
+    if is_known() or not machine.lifecycle.takes_work:
+        return
+    team = TeamService(participation)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(team.run)
+        while machine.lifecycle.takes_work and not is_known():
+            if team.is_behind:
+                machine.lifecycle.drain("the team has moved to a later run")
+                break
+            await trio.sleep(_AGAIN_S)
+        nursery.cancel_scope.cancel()
 
 
 async def _fetch_and_stop(participation: Participation) -> None:

@@ -132,8 +132,14 @@ class TeamService:
         return bool(self._queued)
 
     @property
+    def is_behind(self) -> bool:
+        """Whether the team has moved on from this node's run."""
+        return self._core.is_behind
+
+    @property
     def _warning(self) -> str:
-        if self._core.is_behind and not self._follows and self._machine.lifecycle.takes_work:
+        stays = self._machine.lifecycle.takes_work and not self._machine.pausing.embedded
+        if self.is_behind and stays and not self._follows:
             return "the team has moved to a later run; to take part, restart with `murmura run --join INVITE --follow`"
         return self._skipped or next(iter(self._core.obstacles.values()), "")
 

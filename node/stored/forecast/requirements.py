@@ -85,10 +85,11 @@ def unfit_reason(run: RunSpec, config: NodeConfig, folder: Path) -> str:
 
 def check_room(storage: Storage, config: NodeConfig, folder: Path) -> None:
     """Raise ConfigError if the disk or a month's traffic is too small. A member waits for either."""
-    free = shutil.disk_usage(folder).free
+    state_dir = folder.parent.parent
+    free = shutil.disk_usage(folder if folder.exists() else state_dir).free
     if (least := storage.disk_bytes(checkpoints_kept=1)) > free:
         raise ConfigError(
-            f"the run needs at least {size_text(least)} of disk space, and {folder.parent.parent}"
+            f"the run needs at least {size_text(least)} of disk space, and {state_dir}"
             f" has {size_text(free)}",
             "free some (`murmura runs` lists earlier runs), or use `murmura join INVITE --state-dir DIR`",
         )

@@ -3,6 +3,7 @@
 import io
 import os
 import re
+import tomllib
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -18,15 +19,16 @@ from murmura.node.errors import ConfigError
 from murmura.node.machine.host.screen import Screen
 from murmura.node.stored.forecast.memory import Memory
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.protocols.ids import RunID
 from murmura.protocols.invite import Invite
+from murmura.protocols.run import run_from_plain
 from murmura.swarm.kinds.models.huggingface import HuggingFaceKind
 from testkit.fakes.signer import SeededSigner
 from testkit.node.nodes import RUN_TOML
 from testkit.node.processes import REPOSITORY
 
 ADDRESS = f"/ip4/127.0.0.1/tcp/1/p2p/{SeededSigner(1).peer_id}"
-INVITE = Invite(run=RunID(bytes(32)), addresses=(ADDRESS,), run_key=bytes(32)).to_text()
+RUN = run_from_plain(tomllib.loads(RUN_TOML))
+INVITE = Invite(run=RUN.run_id, addresses=(ADDRESS,), run_key=bytes(32)).to_text()
 
 
 @pytest.fixture
@@ -40,11 +42,10 @@ def start(tmp_path_factory, monkeypatch):
     rows = "".join(f"Title {n},Note {n} counts {7 * n} tubes.\n" for n in range(99))
     Path("notes.csv").write_text(f"head,body\n{rows}")
     Path("faq.csv").write_text(f"question,answer\n{rows}")
-    Path("run.toml").write_text(RUN_TOML)
 
     def preview(_, effective, screen):
-        effective.paths.run_dir(RunID(bytes(32))).mkdir(parents=True)
-        return read_run_file(Path("run.toml"))
+        effective.paths.run_dir(RUN.run_id).mkdir(parents=True)
+        return RUN
 
     def start(*words):
         result = SimpleNamespace(config=None)

@@ -147,7 +147,8 @@ def _agreed(
     try:
         with screen.busy("Asking the members about the run"):
             run = Launcher.current().preview(effective, screen)
-        screen.say(*lending.checked_costs(run, effective, folder))
+        describe = lending.checked_costs if run.run_id == choice.run_id else lending.later_costs
+        screen.say(*describe(run, effective, folder))
         return offer.settled(effective)
     except BaseException:
         if is_new:  # otherwise `murmura run` would resume a run that was never joined
