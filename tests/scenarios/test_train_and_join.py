@@ -101,10 +101,16 @@ def test_an_earlier_invite_leads_to_the_teams_present_run_with_consent(kind):
         for node in undecided, lender:
             node.start(f"{invite} --follow")
             await world.until(lambda node=node: node.run and node.run.name == "second", 60)
+            assert node.daemon.stdout.count("moved on to the run second") == 1
+            assert not any("for the team's next run" in line for line in node.log)
         if lender.run.has_own_data:
             assert "needs data" in lender.participation.skip_reason
         else:
             await world.until(lambda: lender.step)
+        await lender.stop()
+        lender.start()
+        await world.until(lambda: lender.run and lender.run.name == "second", 60)
+        assert "Resuming the run second" in lender.daemon.stdout
 
     play(scenario)
 

@@ -45,7 +45,7 @@ def preview(effective: EffectiveSettings, run_loop: Callable[..., bool] | None =
     )
     with prepared(helper) as startup:
         try:
-            (run_loop or trio.run)(partial(_visit, startup))
+            (run_loop or trio.run)(partial(_visit, startup, follows=effective.config.follow))
         except BaseExceptionGroup as group:
             if group.subgroup(KeyboardInterrupt):
                 raise KeyboardInterrupt from group
@@ -63,26 +63,26 @@ def _later_run(paths: Paths, run_id: RunID) -> RunSpec:
         raise NodeError(f"the team has moved to a later run: {error.reason}") from error
 
 
-async def _visit(startup: Startup, **seams: Any) -> bool:
+async def _visit(startup: Startup, *, follows: bool, **seams: Any) -> bool:
     async with trio.open_nursery() as nursery:
 
         def opened(participation: Participation) -> None:
             nursery.start_soon(_fetch_and_stop, participation)
-            nursery.start_soon(_stop_if_moved, participation)
+            nursery.start_soon(partial(_stop_if_moved, participation, follows=follows))
 
         await serve(startup, build_services=lambda _: (), opened=opened, **seams)
         nursery.cancel_scope.cancel()
     return False
 
 
-async def _stop_if_moved(participation: Participation) -> None:
+async def _stop_if_moved(participation: Participation, *, follows: bool) -> None:
     """The members of a later run answer an earlier invite only through the team's service."""
     machine = participation.machine
     is_known = participation.joining.run_known.is_set
     await trio.sleep(_OWN_RUN_S)
     if is_known() or not machine.lifecycle.takes_work:
         return
-    team = TeamService(participation)
+    team = TeamService(participation, follows=follows)
     async with trio.open_nursery() as nursery:
         await nursery.start(team.run)
         while machine.lifecycle.takes_work and not is_known():

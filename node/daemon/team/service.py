@@ -54,11 +54,15 @@ _LIMITS: Final = Limits(header_bytes_max=BYTES_MAX + 4096, body_bytes_max=0, ten
 
 
 class TeamService:
-    """A node that does not follow still passes announcements on. Survives restarts of its task."""
+    """A node that does not follow still passes announcements on. Survives restarts of its task.
+
+    Args:
+      follows: replaces the node's setting. The preview of `murmura join` passes its operator's.
+    """
 
     name = SERVICE
 
-    def __init__(self, participation: Participation) -> None:
+    def __init__(self, participation: Participation, *, follows: bool | None = None) -> None:
         self._participation = participation
         self._machine = machine = participation.machine
         self._membership = membership = participation.membership
@@ -67,7 +71,8 @@ class TeamService:
         self._team = self._teams.of_run(membership.run_id)
         entered = self._team.entered if self._team else None
         is_here = entered is not None and content_of(entered.announcement).run == membership.run_id
-        self._follows = machine.config.follow or bool(is_here and entered and entered.is_founder)
+        leads = bool(is_here and entered and entered.is_founder)
+        self._follows = (machine.config.follow or leads) if follows is None else follows
         self._core = Member(
             membership.run_id,
             self._team.newest if self._team else None,
@@ -137,9 +142,13 @@ class TeamService:
         return self._core.is_behind
 
     @property
+    def _can_move(self) -> bool:
+        """A preview only records a move, which the node's first start then makes."""
+        return self._machine.lifecycle.takes_work and not self._machine.pausing.embedded
+
+    @property
     def _warning(self) -> str:
-        stays = self._machine.lifecycle.takes_work and not self._machine.pausing.embedded
-        if self.is_behind and stays and not self._follows:
+        if self.is_behind and self._can_move and not self._follows:
             return "the team has moved to a later run; to take part, restart with `murmura run --join INVITE --follow`"
         return self._skipped or next(iter(self._core.obstacles.values()), "")
 
@@ -256,7 +265,7 @@ class TeamService:
         self._keep(signed, Entered(signed, settings, is_founder=own is not None))
         log.info("team: moving to run number %d (%s)", later.number, later.run.short, extra=DISPLAY)
         lifecycle = self._machine.lifecycle
-        if lifecycle.takes_work:
+        if self._can_move:
             lifecycle.drain_to_restart("for the team's next run", self._machine.config.drain_s)
 
     def _obstacle(self, later: Announcement) -> str:

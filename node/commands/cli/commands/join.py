@@ -33,6 +33,7 @@ from murmura.node.machine.lifecycle.hub_limits import startup_meter
 from murmura.node.stored.run.last_flags import restored_flags
 from murmura.node.stored.run.last_run import with_last_start
 from murmura.node.stored.run.membership import read_invite
+from murmura.node.stored.team.entering import with_team_run
 from murmura.protocols.invite import PREFIX, is_invite
 from murmura.protocols.shown import shown
 
@@ -137,6 +138,9 @@ def _agreed(
     assert choice is not None
     if not yes:
         confirm_data(effective, choice, has_text=False, names_settings=False)
+    if choice.spec is None:  # this node may have entered the team at a later run
+        later = choice_of(with_team_run(effective, is_restart=True), None)
+        choice = later if later and later.spec else choice
     if choice.spec is not None:
         effective = with_last_start(effective, choice.run_id)
         flags = restored_flags(effective)
