@@ -99,7 +99,7 @@ def test_an_earlier_invite_leads_to_the_teams_present_run_with_consent(kind):
         assert "moved on to the run second" in undecided.daemon.stderr
         assert not any(undecided.state_dir.glob("runs/*"))
         for node in undecided, lender:
-            node.start(f"{invite} --follow")
+            second.start_node(node, f"{invite} --follow")  # with data, if the run needs any
             await world.until(lambda node=node: node.run and node.run.name == "second", 60)
             assert node.daemon.stdout.count("moved on to the run second") == 1
             assert not any("for the team's next run" in line for line in node.log)
@@ -111,6 +111,7 @@ def test_an_earlier_invite_leads_to_the_teams_present_run_with_consent(kind):
         lender.start()
         await world.until(lambda: lender.run and lender.run.name == "second", 60)
         assert "Resuming the run second" in lender.daemon.stdout
+        assert not lender.participation.machine.config.data
 
     play(scenario)
 
