@@ -6,7 +6,7 @@ import dataclasses
 import math
 import statistics
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -356,18 +356,13 @@ class MoeMode:
             await self._wait_for_hosts(math.inf)
 
     async def _wait_for_hosts(self, timeout_s: float) -> bool:
-        with trio.move_on_after(timeout_s):
-            while self._unhosted:  # noqa: ASYNC110 - the view tells nobody
-                await trio.sleep(_LOOK_S)
-        return not self._unhosted
+        return await _wait_until(lambda: not self._unhosted, timeout_s)
 
     async def _wait_for_sound_hosts(self, timeout_s: float) -> bool:
         """This node still sees itself as the host of faulty experts, but does not compute with them."""
-        with trio.move_on_after(timeout_s):
-            while self._unhosted or self._has_faulty_experts:  # noqa: ASYNC110 - polls
-                await trio.sleep(_LOOK_S)
-            return True
-        return False
+        return await _wait_until(
+            lambda: not (self._unhosted or self._has_faulty_experts), timeout_s
+        )
 
     async def _look_until_begun(self, peer: ExpertPeer) -> None:
         """Look for other nodes and experts every second until all experts are alive."""
@@ -657,3 +652,10 @@ class MoeMode:
             return await exporting.write(path, ExportOptions.of(options), checkpoint=checkpoint)
         except* ClosedError as error:
             raise ExportRefusedError("this node has stopped during the export") from error
+
+
+async def _wait_until(condition: Callable[[], bool], timeout_s: float) -> bool:
+    with trio.move_on_after(timeout_s):
+        while not condition():  # noqa: ASYNC110 - the view tells nobody
+            await trio.sleep(_LOOK_S)
+    return condition()

@@ -9,7 +9,6 @@ from typing import Any, Final
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.protocols.schema import SchemaError
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.pipeline.audits.faulty_work import set_aside_faulty
@@ -17,7 +16,7 @@ from murmura.swarm.pipeline.audits.state_file import disputed_after
 from murmura.swarm.pipeline.planning.defaults import DEFAULT_TABLE
 from murmura.swarm.pipeline.planning.forecast import forecast
 from murmura.swarm.pipeline.planning.timing import estimate, stage_costs
-from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_record
+from murmura.swarm.pipeline.recovery.journal import stored_record
 from murmura.swarm.units import Unit
 
 MODE: Final = "pipeline"
@@ -49,10 +48,7 @@ def check_data(run: RunSpec, path: str) -> str:
 
 def last_members(folder: Path) -> frozenset[PeerID]:
     """Return the members of the journal's last record, or an empty set if the journal is unreadable."""
-    try:
-        record = last_record(folder / JOURNAL)
-    except (OSError, SchemaError):
-        return frozenset()
+    record = stored_record(folder)
     return (
         frozenset(member.peer for member in record.members) if record is not None else frozenset()
     )

@@ -19,7 +19,7 @@ from murmura.swarm.export import single_file
 from murmura.swarm.hosting.progress import advance
 from murmura.swarm.mode import Handover
 from testkit.attacks.stages import FAULTS
-from testkit.world.faulty_stages import named, set_fault
+from testkit.world.faulty_stages import set_fault
 from testkit.world.kinds import KINDS
 from testkit.world.world import play
 
@@ -170,8 +170,7 @@ def test_steps_that_audits_have_undone_do_not_count_as_a_model():
         results = Results(group)
         machine, other, _ = await group.run.start(a="--device cpu,cpu", b="", c="")
         set_fault(machine, FAULTS["negated gradient"])
-        await world.until(lambda: named(machine, "suspensions"))
-        await trio.sleep(1.1)
+        await world.until(lambda: first_sound_term(machine, run_of(machine)))
         await machine.stop()
         assert whole_step(machine, run_of(machine))
         assert "faulty host's work" in (await machine.murmura("export undone")).stderr

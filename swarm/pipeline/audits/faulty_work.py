@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from murmura.protocols.pipeline.audits.disputes import has_faulty_work
-from murmura.swarm.pipeline.audits.state_file import read_state, stored_record
+from murmura.swarm.pipeline.audits.state_file import read_state
+from murmura.swarm.pipeline.recovery.journal import stored_record
 
 if TYPE_CHECKING:
     from murmura.swarm.state.inventory import StoredRun
@@ -24,8 +25,9 @@ def set_aside_faulty(stored: StoredRun, folders: Sequence[Path]) -> StoredRun:
     known = [
         (suspension, record)
         for folder in folders
-        for suspension in read_state(folder, stored.spec).suspensions
+        if (suspensions := read_state(folder, stored.spec).suspensions)
         if (record := stored_record(folder))
+        for suspension in suspensions
     ]
     if not known:
         return stored

@@ -8,10 +8,9 @@ from typing import Final
 
 from murmura.protocols.ids import RunID
 from murmura.protocols.pipeline.audits.disputes import AuditState, Disputes
-from murmura.protocols.pipeline.view import Record
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
-from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_record
+from murmura.swarm.pipeline.recovery.journal import stored_record
 from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
 
 log = logging.getLogger(__name__)
@@ -32,14 +31,6 @@ def read_state(folder: Path, run: RunSpec) -> AuditState:
     except (FileRefusedError, SchemaError) as error:
         log.warning("stored audits ignored: path=%s reason=%s", folder / AUDITS_FILE, error)
     return AuditState()
-
-
-def stored_record(folder: Path) -> Record | None:
-    """Return the newest record in a run's directory, if it is readable. Blocks."""
-    try:
-        return last_record(folder / JOURNAL)
-    except (OSError, SchemaError):
-        return None
 
 
 def disputed_after(folder: Path, run: RunSpec) -> int | None:

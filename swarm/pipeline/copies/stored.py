@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from pathlib import Path
 
 import torch
@@ -15,10 +14,9 @@ from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import leads_to
 from murmura.protocols.run import RunSpec
-from murmura.protocols.schema import SchemaError
 from murmura.protocols.validation import Validation
 from murmura.swarm.pipeline.copies.compact import expand, is_state_of
-from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_record
+from murmura.swarm.pipeline.recovery.journal import stored_record
 from murmura.swarm.pipeline.stage.parts import part_name
 from murmura.swarm.state.best_files import BestPart, scan_best
 from murmura.swarm.state.checkpoint import FOLDER, Checkpoint, CheckpointRefusedError
@@ -102,9 +100,8 @@ def stored_best_stage(
 def stored_stages(folder: Path, run: RunSpec) -> list[Checkpoint]:
     """List the checkpoints and copies that no rollback has superseded, the exact ones first."""
     found = inventory_of(folder, run).states
-    with suppress(OSError, SchemaError):
-        if (record := last_record(folder / JOURNAL)) is not None:
-            return [c for c in found if leads_to(record, *c.manifest.order)]
+    if (record := stored_record(folder)) is not None:
+        return [c for c in found if leads_to(record, *c.manifest.order)]
     return found
 
 

@@ -52,6 +52,14 @@ class Journal:
                 path.replace(path.with_suffix(f"{path.suffix}.given-up"))
 
 
+def stored_record(folder: Path) -> Record | None:
+    """Return the newest record in a run's directory, if it is readable. Blocks."""
+    try:
+        return last_record(folder / JOURNAL)
+    except (OSError, SchemaError):
+        return None
+
+
 def last_record(path: Path) -> Record | None:
     """Return the newest record kept at `path`. Raises OSError and SchemaError."""
     begins, ends = _last_span(path) if path.exists() else (0, 0)
