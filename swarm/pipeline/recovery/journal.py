@@ -1,19 +1,24 @@
-"""The journal: a bounded, append-only file of decided records, with each step's members and microbatches."""
+"""The journal: a bounded, append-only file of decided records, with each step's members and microbatches.
+
+An entry is the msgpack array `[crc32, bytes of the record]`. Releases before 0.11 wrote the bare record.
+"""
 
 from __future__ import annotations
 
 import errno
 import os
+import zlib
+from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgpack
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.view import Record
-from murmura.protocols.schema import SchemaError, decode, encode
+from murmura.protocols.schema import decode, encode
 
 JOURNAL: Final = "records.msgpack"
 """The file of decided records, in the run's directory."""
@@ -37,7 +42,8 @@ class Journal:
         self._is_whole = True
         if self._path.exists() and self._path.stat().st_size > self._bytes_max // 2:
             self._path.replace(self._path.with_suffix(".old"))
-        data = msgpack.packb(encode(record))
+        body = msgpack.packb(encode(record))
+        data = msgpack.packb((zlib.crc32(body), body))
         with self._path.open("ab", buffering=0) as file:
             before = file.tell()
             if file.write(data) != len(data):  # a full disk writes only what fits
@@ -56,24 +62,25 @@ def stored_record(folder: Path) -> Record | None:
     """Return the newest record in a run's directory, if it is readable. Blocks."""
     try:
         return last_record(folder / JOURNAL)
-    except (OSError, SchemaError):
+    except OSError:
         return None
 
 
 def last_record(path: Path) -> Record | None:
-    """Return the newest record kept at `path`. Raises OSError and SchemaError."""
+    """Return the newest intact record kept at `path`. Raises OSError."""
     begins, ends = _last_span(path) if path.exists() else (0, 0)
     if begins == ends:
         return None
-    with path.open("rb") as file:
+    with path.open("rb") as file, suppress(ValueError):
         file.seek(begins)
-        return decode(Record, msgpack.unpackb(file.read(ends - begins), strict_map_key=False))
+        return _record_in(msgpack.unpackb(file.read(ends - begins)))
+    return next(iter(deque(read_journal(path), maxlen=1)), None)
 
 
 def last_stage(path: Path, peer: PeerID) -> int | None:
     """Return the stage that a peer hosted last, as far as the journal is readable."""
     stage = None
-    with suppress(OSError, SchemaError, ValueError):
+    with suppress(OSError):
         for record in read_journal(path):
             if (member := record.view.find(peer)) is not None:
                 stage = member.stage
@@ -94,9 +101,19 @@ def _last_span(path: Path) -> tuple[int, int]:
 
 
 def read_journal(path: Path) -> Iterator[Record]:
-    """Yield the records kept at `path`, oldest first; a record truncated by a crash ends the file."""
+    """Yield the intact records kept at `path`, oldest first. Raises OSError."""
     for part in (path.with_suffix(".old"), path):
         if part.exists():
-            with part.open("rb") as file:
-                for data in msgpack.Unpacker(file, strict_map_key=False):
-                    yield decode(Record, data)
+            with part.open("rb") as file, suppress(ValueError):  # damaged framing ends a file
+                for entry in msgpack.Unpacker(file):
+                    with suppress(ValueError):
+                        yield _record_in(entry)
+
+
+def _record_in(entry: Any) -> Record:
+    """Raises ValueError."""
+    match entry:
+        case [checksum, bytes(body)] if checksum == zlib.crc32(body):
+            return decode(Record, msgpack.unpackb(body))
+        case _:
+            return decode(Record, entry)

@@ -112,7 +112,7 @@ def read_disk(
             former_members.add(record)
             if newest is None or (record.epoch, record.index) > (newest.epoch, newest.index):
                 newest = record
-    except (OSError, SchemaError, ValueError) as error:
+    except OSError as error:
         log.warning("the journal cannot be read to its end: %s", error)
     for record in committed:  # these also name members, in case the journal is lost
         former_members.add(record)

@@ -7,11 +7,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import msgpack
 import pytest
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.view import Member, Record
-from murmura.swarm.pipeline.recovery.journal import Journal, read_journal
+from murmura.protocols.schema import encode
+from murmura.swarm.pipeline.recovery.journal import Journal, last_record, read_journal
 
 PEER = PeerID(b"\x00\x24\x08\x01\x12\x20" + bytes(32))
 
@@ -78,3 +80,24 @@ def test_the_older_half_goes_when_there_is_too_much(tmp_path: Path) -> None:
     kept = list(read_journal(path))
     assert kept == [record(index) for index in range(kept[0].index, 100)]
     assert sum(part.stat().st_size for part in tmp_path.iterdir()) < 1500
+
+
+def test_a_flipped_bit_never_yields_a_record_that_was_not_written(tmp_path: Path) -> None:
+    path = tmp_path / "records.msgpack"
+    written = [record(1), record(2)]
+    for each in written:
+        Journal(path).append(each)
+    sound = path.read_bytes()
+    for bit in range(4 * len(sound), 8 * len(sound)):
+        damaged = bytearray(sound)
+        damaged[bit // 8] ^= 1 << bit % 8
+        path.write_bytes(damaged)
+        assert last_record(path) in written
+
+
+def test_a_journal_without_checksums_is_read_and_continued(tmp_path: Path) -> None:
+    path = tmp_path / "records.msgpack"
+    path.write_bytes(msgpack.packb(encode(record(1))))
+    assert last_record(path) == record(1)
+    Journal(path).append(record(2))
+    assert list(read_journal(path)) == [record(1), record(2)]
