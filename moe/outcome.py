@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from typing import Final
@@ -64,6 +65,7 @@ class Outcome:
         context = self._context = experts.context
         self.experts = experts
         self._core = experts.placing.core
+        self._core.safeguard.failover_s = context.run.deadlines.failover_s or math.inf
         self._trunk = trunk
         self._is_hosted = is_hosted
         self._revision = revision_of(context.run)

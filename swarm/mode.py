@@ -428,6 +428,15 @@ class Replacing(Protocol):
         ...
 
 
+@runtime_checkable
+class Recovering(Protocol):
+    """Additional interface of `Replacing` modes in which `stop_waiting` takes effect later."""
+
+    async def recovered(self) -> None:
+        """Return once it has. Raises NotReadyError if something else prevents that."""
+        ...
+
+
 class Duty(Protocol):
     """A mode's work that needs no model and no torch. The node runs it while the mode does not run.
 

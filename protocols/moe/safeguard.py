@@ -7,7 +7,8 @@
 | | it predates the last host, which may have trained for as long as this node was stopped |
 | | the run has finished, and the snapshot lacks steps of the final model |
 
-It waits until a holder returns, or an operator gives the expert up.
+It waits until a holder returns, or an operator gives the expert up. With `failover_s`, time also ends
+the wait for a snapshot, but never for an expert that would lose all its training.
 
 Of two members, either may be the one that is cut off, and waiting on both sides would end training at
 every preemption. The founder breaks the tie and adopts. The other member waits, so only one finishes.
@@ -55,12 +56,15 @@ class Safeguard:
     """This node founded the run, and hosts experts without which no other can finish."""
     deferred_to: PeerID | None = None
     """The absent member whose experts this node has adopted, and which may be finishing the run."""
+    failover_s: float = math.inf
     _isolated_s: float = -math.inf
     _company: dict[PeerID, float] = field(default_factory=dict)
     """The members that this node was last in contact with, and when."""
 
     def heard(self, members: Collection[PeerID], now_s: float) -> None:
         """Record the members that currently answer."""
+        if now_s >= self._isolated_s + self.failover_s:
+            self.deferred_to = None
         if members:
             recent = {p: at_s for p, at_s in self._company.items() if now_s < at_s + COMPANY_S}
             self._company = recent | dict.fromkeys(members, now_s)
@@ -83,7 +87,7 @@ class Safeguard:
             is_safe = memory.is_given_up or self._is_new(event, memory)
         elif self.is_behind_final(event.uid, choice[0]):
             is_safe = False
-        elif memory.is_given_up or memory.last_host in failed:
+        elif memory.is_given_up or memory.last_host in failed or self._is_overdue(event, memory):
             is_safe = True
         elif self.is_final_unknown or (not memory.alive and choice[0].epoch < memory.epoch):
             is_safe = False
@@ -96,6 +100,10 @@ class Safeguard:
             return choice
         memory.awaited_s = event.now_s
         return "wait"
+
+    def _is_overdue(self, event: OffersFound, memory: Memory) -> bool:
+        since_s = memory.missing_since_s
+        return since_s is not None and event.now_s >= since_s + self.failover_s
 
     def _continues_without(self, host: PeerID | None) -> bool:
         is_pair = self._company.keys() == {host}

@@ -168,6 +168,7 @@ class Leader:
         self._reducers = Reducers(self.me, view, stages=self.settings.stages)
         self._accepted = set()
         self._proposal = None
+        self.heard_too_few = False
         if inherited is not None:
             return self._propose(inherited)
         # An unelected leader is named by the record, which all members are about to receive.
@@ -417,6 +418,9 @@ class Leader:
     def _review(self, now_s: float) -> list[Effect]:
         """Decide whether to change the membership, reduce, or keep waiting."""
         if self.phase is Phase.PROPOSING:
+            # A proposal cannot be withdrawn, even if the members that it needs have gone since.
+            awaited = self._members.unresponsive(now_s) - self._accepted
+            self.heard_too_few = not self._members.can_decide_without(awaited)
             return []
         if self._hold_back(now_s, urgent=True):  # assume urgency until the members are checked
             return []

@@ -665,6 +665,7 @@ class Ledger:
         if message.ballot == self._promised:
             self._sources.claimants.clear()  # the leader knows of no newer record
             self._candidacy.calm()
+            self.waiting_because = ""
             self._detector.set_pace(now_s, message.pace)
             self.asked_to_stay = message.stay
             speed = self._own_speed()

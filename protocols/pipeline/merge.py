@@ -6,7 +6,7 @@ another history, the losing one is abandoned, and each of its nodes joins the ot
 
 Rules:
   - Only a history that was forced since the fork can lose. One agreed by a quorum wins, whatever a peer claims,
-    unless it is behind and lacks stages: then both remain.
+    unless it is behind and lacks stages. Then both remain or, if the owner allows failovers, the forced one wins.
   - Of two forced histories, the one with more steps wins. The larger term, that is the larger nonce, breaks ties.
   - A member whose history has lost its majority, for example because the others have already left it, queries its
     former fellow members and follows them.
@@ -19,6 +19,7 @@ Rules:
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
@@ -55,10 +56,23 @@ MergeEffect: TypeAlias = Call | Ask | GiveWay
 
 
 class Merge:
-    """One member's fork resolution. It lasts as long as the membership."""
+    """One member's fork resolution. It lasts as long as the membership.
 
-    def __init__(self, me: PeerID, silence_s: float, stages: int, *, now_s: float) -> None:
+    Args:
+      may_replace: Whether a peer's forced history may replace one that a quorum has agreed on.
+    """
+
+    def __init__(
+        self,
+        me: PeerID,
+        silence_s: float,
+        stages: int,
+        *,
+        now_s: float,
+        may_replace: Callable[[PeerID], bool] = lambda peer: False,
+    ) -> None:
         self._me = me
+        self._may_replace = may_replace
         self._silence_s = silence_s
         self._stages = stages
         self._next_call_s = now_s
@@ -99,6 +113,8 @@ class Merge:
         if gives_way(ours, theirs, speaker=peer):
             return [GiveWay(theirs)]
         if peer not in ours.view and _parted(theirs, ours):
+            if _is_stranded(ours, theirs) and self._may_replace(peer):
+                return [GiveWay(theirs)]
             return self._answer(now_s, peer)
         return []
 
@@ -123,8 +139,19 @@ def gives_way(ours: Record, theirs: Record, *, speaker: PeerID) -> bool:
     other = _parted(theirs, ours)
     if not other:
         # Theirs has always had a majority. But a replaced host that returns must not end the run.
-        return theirs.step >= ours.step or _stages(theirs) >= _stages(ours)
+        return not _is_stranded(theirs, ours)
     return (theirs.step, other[0].epoch) > (ours.step, own[0].epoch)
+
+
+def shared_step(ours: Record, theirs: Record) -> int:
+    """Return the last step that two histories have in common."""
+    forks = (*_parted(ours, theirs), *_parted(theirs, ours))
+    return min(ours.step, theirs.step, *(fork.step for fork in forks))
+
+
+def _is_stranded(record: Record, other: Record) -> bool:
+    """Return whether a history is behind another, and lacks hosts that it would need to catch up."""
+    return record.step < other.step and _stages(record) < _stages(other)
 
 
 def _stages(record: Record) -> int:

@@ -108,7 +108,7 @@ RestartMessage: TypeAlias = (
 
 @dataclass(frozen=True, slots=True)
 class GoBack:
-    """Leader -> members: a stage's state survives only in checkpoints. End your membership and roll back, as I do."""
+    """End your membership and roll back, as I do. Members obey their leader or, without a majority, any member."""
 
     index: Index
     """The index of the leader's newest record. Members that know a newer one ignore the message."""

@@ -52,7 +52,7 @@ class ResumeQuorum:
         unreadable = f", {mute} cannot read their vote files" if mute else ""
         return (
             f"a majority: {len(away)} of {len(self.members)} members are missing{unreadable};"
-            f" `murmura run --new-epoch` resumes without them{_named(away)}"
+            f" `murmura resume --force` or `murmura run --new-epoch` resumes without them{_named(away)}"
         )
 
     def no_stages(self, lacking: str) -> str:

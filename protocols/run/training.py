@@ -88,12 +88,18 @@ class TrainingSpec:
 class DeadlineSpec:
     """Bounds of the timeouts, which adapt to observed response times."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("failover_s",)
+
     floor_s: Annotated[float, Range(0.05, 600.0)] = 2.0
     """Minimum timeout for requests and failure detection. It spans four heartbeats, and the default
     tolerates scheduling delays on a busy machine.
     """
     ceiling_s: Annotated[float, Range(0.1, 3600.0)] = 60.0
     """Maximum wait for a peer that makes no progress."""
+    failover_s: Annotated[float, Range(0.0, 1e7)] = 0.0
+    """A pipeline or a `moe` run that has lost most of its hosts waits this long, and then continues
+    from the newest copies. With 0, it waits for `murmura resume --force`.
+    """
 
     def __post_init__(self) -> None:
         if self.floor_s > self.ceiling_s:

@@ -23,6 +23,7 @@ from murmura.protocols.pipeline.copies.core import Copies
 from murmura.protocols.pipeline.copies.messages import COPIES_SERVICE
 from murmura.protocols.pipeline.holders import Holders
 from murmura.protocols.pipeline.member import Ledger
+from murmura.protocols.pipeline.merge import shared_step
 from murmura.protocols.pipeline.performance import PERFORMANCE_SERVICE
 from murmura.protocols.pipeline.restart import INCOMPLETE
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
@@ -66,6 +67,7 @@ from murmura.swarm.pipeline.planning.measure import rating
 from murmura.swarm.pipeline.planning.recut import capacity_of
 from murmura.swarm.pipeline.planning.sizing import checkpoint_bytes, placement_of, wanted_stage
 from murmura.swarm.pipeline.planning.step_times import StepTimes
+from murmura.swarm.pipeline.recovery.forcing import Forcing, lacks_quorum
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, Journal
 from murmura.swarm.pipeline.recovery.merging import HistoryEndsError
 from murmura.swarm.pipeline.recovery.recorder import Recorder
@@ -101,6 +103,9 @@ _REST_SHARE: Final = 1 / 3
 """The fraction of a drain's time reserved for deciding the step in flight, so that all stages end at the same step."""
 _BACK_REST_S: Final = 4.0
 _POLL_S: Final = 0.25
+_TERM_SILENCES: Final = 60.0
+"""A forced term that has not begun after this many `deadlines.floor_s` lacks more than a quorum."""
+_RECOVERY_S_MAX: Final = 900.0
 _FORCE: Final = "if they are gone for good, use `murmura resume --force`"
 _COMPLETE: Final = "nothing: the run is complete; `murmura export PATH` writes the model"
 
@@ -162,6 +167,7 @@ class PipelineMode:
         """The newest record on this node's disk, until the node is in the run."""
         self._gave_up = ""
         """A description of the last history that this node abandoned."""
+        self._fork_warnings: tuple[str, ...] = ()
         self._goes_back = False
         """This membership has ended, and the next one resumes from disk."""
         self._initial: InitialState | None = None
@@ -178,10 +184,7 @@ class PipelineMode:
         table = context.run.settings(PipelineSpec)
         self._uploads = Uploads(table.link_bytes_per_s(context.rates.upload_bytes_per_s))
         self._handing_over = trio.CancelScope()
-        self._stops_waiting = False
-        """Until the next step, the operator has given up on the missing members."""
-        self._forces_term = False
-        """The next restart needs no quorum."""
+        self._forcing = Forcing(context.run.deadlines.failover_s)
 
     @property
     def limits(self) -> Limits:
@@ -216,7 +219,7 @@ class PipelineMode:
         node_options = self._context.options
         await self._audit_store.load()
         restart = await self._from_disk()  # also after a failure, which may have ended the quorum
-        self._goes_back = self._forces_term = False
+        self._goes_back = False
         # A former member never creates the run again: it resumes from disk, or joins.
         has_checkpoint = restart is not None and restart.found.disk.claims
         founder = not has_checkpoint and await context.founding()
@@ -275,6 +278,7 @@ class PipelineMode:
             nursery.start_soon(self._prepare_data, peer, generation.client)
             nursery.start_soon(self._presence.run)
             nursery.start_soon(self._journal.keep_retrying)
+            nursery.start_soon(self._forcing.run, peer, lambda: self._needs_operator(peer))
             task_status.started()
             try:
                 await peer.rollback.due.wait()
@@ -365,15 +369,28 @@ class PipelineMode:
             raise NotReadyError("this node is starting or stopping")
         if self._auditing is not None and self._auditing.dismiss():
             return "the accusation is dismissed, and the accused host's work stays in the model"
-        if peer.restarting is not None and peer.restarting.mutes_ledger:
-            peer.restarting.core.force()
-        elif peer.ledger.lacks_majority:
-            self._forces_term = True
-            peer.rollback.due.set()
-        elif not self._lost_stages:
-            raise NotReadyError("the run is not waiting for a member that it can do without")
-        self._stops_waiting = True
-        return f"this loses {cost}" if (cost := cost_of_forcing(self._copies)) else None
+        if not (lacks_quorum(peer) or self._lost_stages):
+            problem = "the run is not waiting for a member that it can do without"
+            leader = peer.ledger.leader_peer
+            if leader is not None and leader != peer.me:
+                problem += f", unless its leader {self._context.name_of(leader)} says so"
+            raise NotReadyError(problem)
+        self._forcing.force(peer)
+        if cost := cost_of_forcing(self._copies):
+            return f"once every stage has a host, this loses {cost}"
+        return None
+
+    async def recovered(self) -> None:
+        """See `swarm.mode.Recovering`. Loading the stage again is not counted as waiting."""
+        remaining_s = _TERM_SILENCES * self._run.deadlines.floor_s
+        with trio.move_on_after(_RECOVERY_S_MAX):
+            while self._forcing.awaits_term and remaining_s > 0:
+                await trio.sleep(_POLL_S)
+                if self._peer is not None:
+                    remaining_s -= _POLL_S
+        if self._forcing.awaits_term:
+            awaited = self.progress().waiting_for or "this node to start"
+            raise NotReadyError(f"the run needs no majority now, but still waits for {awaited}")
 
     def progress(self) -> Progress:
         peer = self._peer
@@ -382,6 +399,7 @@ class PipelineMode:
         audits = self._audits
         if self._is_auditing:
             diverged = ""  # a faulty host may be the cause
+        waiting = (self._waiting_for(ledger), self._forcing.countdown) if ledger else ()
         return Progress(
             in_run=self._last is not None,
             role=self._role,
@@ -395,11 +413,15 @@ class PipelineMode:
             answers=self._score.answers,
             samples_per_second=self._times.samples_per_second,
             peers=len(ledger.view) if ledger is not None else 0,
-            waiting_for=self._waiting_for(ledger) if ledger is not None else None,
+            waiting_for="; ".join(filter(None, waiting)) or None,
             resting=peer is not None and self._is_resting(peer),
             diverged=bool(diverged),
             disputed=self._is_disputed,
-            warnings=(*self._superseded.warnings, *(audits.warnings if audits else ())),
+            warnings=(
+                *self._fork_warnings,
+                *self._superseded.warnings,
+                *(audits.warnings if audits else ()),
+            ),
             problems=tuple(
                 filter(
                     None,
@@ -475,6 +497,23 @@ class PipelineMode:
             return self._copies.wait_s is not None
         return self._spec.copies and peer.restarting is not None and peer.restarting.mutes_ledger
 
+    def _needs_operator(self, peer: PipelinePeer) -> bool:
+        """Return whether the run is unfinished, and waits for missing members without a limit."""
+        restarting = peer.restarting
+        has_finished = restarting is not None and restarting.found.disk.has_finished
+        is_over = has_finished or (self._has_final_model and not self._is_disputed)
+        if is_over or peer.draining or peer.me in peer.suspended:
+            return False
+        copies = self._copies
+        lacks_copy = copies is not None and copies.waiting.needs_operator and copies.wait_s == 0
+        return lacks_copy or lacks_quorum(peer)
+
+    def _may_replace_history(self, peer: PeerID) -> bool:
+        """Anyone can connect to a public run, so there only a stage's last holders are believed."""
+        was_host = any(peer in self._holders.of(stage) for stage in range(self._spec.stages))
+        is_trusted = was_host or self._context.run_key is not None
+        return is_trusted and self._run.deadlines.failover_s > 0
+
     def _waiting_for(self, ledger: Ledger) -> str | None:
         if self._audits is not None and (awaited := self._audits.waiting_for):
             lacks_copies = self._copies is not None and self._copies.waiting.needs_operator
@@ -500,7 +539,7 @@ class PipelineMode:
             is_short = self._spec.copies and because.startswith(INCOMPLETE)
             if is_short and self._context.siblings:
                 because += " (the nodes of this machine's other devices return by themselves)"
-            return f"{because}; {_FORCE}" if is_short else because
+            return f"{because}; {_FORCE}" if is_short and not self._forcing.awaits_term else because
         if ledger.record is None and self._context.has_begun():
             return ADMISSION
         why = ledger.waiting_because or (ledger.lead.waiting_for() if ledger.lead else None)
@@ -515,8 +554,10 @@ class PipelineMode:
             why = f"the state of stage {ledger.member.stage}, from a member that has it"
         if why is None and self._waits_to_begin(ledger):
             why = ledger.view.shortage(self._spec.stages)
+        if ledger.lacks_majority:
+            return f"{why}; {_FORCE}"
         if why and self._copies is not None and self._lost_stages:
-            return f"{why}; {_FORCE if ledger.lacks_majority else outlook(self._copies)}"
+            return f"{why}; {outlook(self._copies)}"
         return why
 
     @property
@@ -562,6 +603,7 @@ class PipelineMode:
             stepped=self._stepped,
             fetch_weights=self._context.fetch_weights,
             on_disk=self._on_disk,
+            may_replace_history=self._may_replace_history,
             before_step=self._before_step,
             transcript=open_transcript(self._context, resources) if self._spec.audits else None,
             best_part=functools.partial(served_part, self._context.checkpoints.best),
@@ -593,7 +635,7 @@ class PipelineMode:
             found=found,
             folder=self._context.folder,
             load=functools.partial(self._resuming.load, found),
-            new_epoch=self._forces_term or (node_options.new_epoch and is_first_start),
+            new_epoch=self._forcing.awaits_term or (node_options.new_epoch and is_first_start),
             gives_way=self._given_up is not None,
         )
 
@@ -608,7 +650,7 @@ class PipelineMode:
                 self._uploads,
                 steps=self._steps_lately,
                 step_s=lambda: self._times.typical_s,
-                forced=lambda: self._stops_waiting,
+                forced=lambda: self._forcing.skips_waiting,
                 holders=self._holders,
             )
             nursery.start_soon(self._copying.run)
@@ -768,7 +810,7 @@ class PipelineMode:
             )
         self._complete = record.step >= self._spec.steps
         if record.commits_step:
-            self._stops_waiting = False
+            self._forcing.stepped()
             self._times.committed(trio.current_time())
             self._credit(record)
             self._last_step = record
@@ -837,6 +879,7 @@ class PipelineMode:
     def _is_in(self, record: Record, came_with: Record) -> None:
         """Handle this node's admission. If it joined another history, set its files aside so that the two are never mixed."""
         self._given_up = self._came_with = None
+        self._forcing.admitted()
         if is_of_history(record, came_with.epoch, 0):
             return
         where = self._context.checkpoints.put_aside()
@@ -846,4 +889,9 @@ class PipelineMode:
             f"term {shown(came_with.epoch)} at step {came_with.step}, for term {shown(record.epoch)} at step {record.step};"
             f" its checkpoints are in {where}"
         )
+        if (shared := shared_step(came_with, record)) < came_with.step:
+            self._fork_warnings = (
+                f"the members were separated, and the other side's model has won: this side's steps"
+                f" {shared + 1:,} to {came_with.step:,} are discarded, and kept in {where}",
+            )
         log.warning("joined another history of the run, and abandoned %s", self._gave_up)

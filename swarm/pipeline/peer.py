@@ -241,7 +241,13 @@ class PipelinePeer:
         self._restart_options = restart
         if restart is not None:
             self.restarting = self._new_restarting(restart)
-        self.merging = Merging(me, self.settings, caller, ledger=lambda: self.ledger)
+        self.merging = Merging(
+            me,
+            self.settings,
+            caller,
+            ledger=lambda: self.ledger,
+            may_replace=hooks.may_replace_history,
+        )
         self.state = self._new_state(initial, folder)
         self._best_snapshots = Snapshots(hooks.best_part, codec, codec, folder=folder)
         self.initial = initial

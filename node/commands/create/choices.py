@@ -97,6 +97,8 @@ class Choices:
     members: int = 0
     expect: int = 0
     """The members to size the run for, without waiting for them."""
+    failover: float = 0.0
+    """In minutes."""
 
     own_data: bool = False
     experts: bool = False

@@ -6,6 +6,7 @@ from murmura.node.commands.create.advice import advice_on
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.drafting import draft_run
+from murmura.node.commands.create.failover import with_failover
 from murmura.node.commands.create.findings import Findings
 from murmura.node.commands.create.fitting import Model, fitted_draft
 from murmura.node.commands.create.link import adapted_to_link
@@ -27,6 +28,7 @@ def planned_draft(choices: Choices, found: Findings, model: Model | None, say: S
     draft = adapted_to_link(draft, choices, found, say)
     if model and choices.has_remote_experts:
         draft = with_hosts(draft, choices, found, say)
+    draft = with_failover(draft, choices, say)
     for note in advice_on(draft.run(), choices, found):
         say(note)
     return draft

@@ -16,7 +16,7 @@ from murmura.node.daemon.training.service import TrainingService
 from murmura.node.errors import ControlError
 from murmura.node.machine.control.server import Handler, Params
 from murmura.protocols.lifecycle import LifecycleState
-from murmura.swarm.mode import Handover, LastHolderError, NotReadyError, Replacing
+from murmura.swarm.mode import Handover, LastHolderError, NotReadyError, Recovering, Replacing
 
 
 def replacing_commands(participation: Participation) -> dict[str, Handler]:
@@ -90,6 +90,8 @@ async def _stop_waiting(participation: Participation, params: Params) -> dict[st
                 "this node is paused, still starting, or not in a pipeline or a moe run"
             )
         lost = mode.stop_waiting()
+        if isinstance(mode, Recovering):
+            await mode.recovered()
     except NotReadyError as error:
         raise ControlError("not-now", str(error), "see `murmura status`") from error
     return {"schema_version": SCHEMA_VERSION, "forced": True, "lost": lost}

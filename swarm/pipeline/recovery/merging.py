@@ -16,6 +16,7 @@ from murmura.protocols.pipeline.restart_messages import Back, Running
 from murmura.protocols.pipeline.term import history_of, shown
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.calls import Caller
+from murmura.swarm.mode import RestartNeededError
 from murmura.swarm.pipeline.transfer.rpcs import RESTART
 
 log = logging.getLogger(__name__)
@@ -25,14 +26,14 @@ _MET_MAX: Final = 64
 _LOOK_S: Final = 0.5
 
 
-class HistoryEndsError(Exception):
+class HistoryEndsError(RestartNeededError):
     """This node's history has lost a fork. The service that raises this is restarted, and joins the other history."""
 
     def __init__(self, ours: Record, theirs: Record) -> None:
         super().__init__(
             f"the run has forked, and the other history wins: term {shown(theirs.epoch)} at step {theirs.step}."
             f" This node abandons term {shown(ours.epoch)} at step {ours.step}, sets its checkpoints aside and rejoins as a"
-            " new peer. Two operators used --new-epoch, or one did while a majority was still running"
+            " new peer. One side continued without a majority, after --new-epoch, `murmura resume --force` or a failover"
         )
         self.ours = ours
         self.theirs = theirs
@@ -43,6 +44,7 @@ class Merging:
 
     Args:
       ledger: Returns the current ledger.
+      may_replace: See `Merge`.
     """
 
     def __init__(
@@ -51,10 +53,17 @@ class Merging:
         settings: LedgerSettings,
         caller: Caller,
         ledger: Callable[[], Ledger],
+        may_replace: Callable[[PeerID], bool] = lambda peer: False,
     ) -> None:
         self._caller = caller
         self._ledger = ledger
-        self._core = Merge(me, settings.silence_s, settings.stages, now_s=trio.current_time())
+        self._core = Merge(
+            me,
+            settings.silence_s,
+            settings.stages,
+            now_s=trio.current_time(),
+            may_replace=may_replace,
+        )
         self.ended: HistoryEndsError | None = None
         """Set when this node's history has lost a fork."""
         self._changed = trio.Event()

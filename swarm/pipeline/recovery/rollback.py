@@ -36,6 +36,7 @@ class Rollback:
 
     def __init__(self, member: Member, caller: Caller) -> None:
         self.due = trio.Event()
+        self._requested = trio.Event()
         self._member = member
         self._caller = caller
         self._lost_majority = LostMajority()
@@ -44,10 +45,15 @@ class Rollback:
     async def run(self) -> None:
         """While this node leads, check whether the run must roll back. Return when this node must."""
         while not self.due.is_set():
-            await trio.sleep(self._member.settings.silence_s)
+            with trio.move_on_after(self._member.settings.silence_s):
+                await self._requested.wait()
             ledger = self._member.ledger
             lost = ledger.lead.lost_stages() if ledger.lead is not None else []
             record = ledger.record
+            if self._requested.is_set():
+                if record is not None and not self._member.draining:
+                    await self.order(record)
+                return
             if record is None or self._member.draining:
                 continue
             if self._lost.are_due(trio.current_time(), record, lost):
@@ -56,8 +62,12 @@ class Rollback:
                 )
                 await self.order(record)
 
+    def request(self) -> None:
+        """Without a majority, make the remaining members roll back: a new term needs their stages."""
+        self._requested.set()
+
     async def order(self, record: Record) -> None:
-        """As the leader, make all members roll back."""
+        """Make all members roll back."""
         for member in record.members:
             if member != self._member.ledger.member:
                 RESTART.tell(self._caller, member.peer, GoBack(record.index))
@@ -69,14 +79,16 @@ class Rollback:
         match message:
             case Back():
                 self._meet_back(peer, message, record)
-            case GoBack(index) if peer == self._member.ledger.leader_peer:
+            case GoBack(index) if self._obeys(peer):
                 if index >= record.index and not self._member.draining:
-                    log.warning(
-                        "the leader requests a rollback to a checkpoint: lead=%s", peer.short
-                    )
+                    log.warning("a member requests a rollback to a checkpoint: peer=%s", peer.short)
                     self.due.set()
             case _:
                 pass  # the other messages are for returning nodes
+
+    def _obeys(self, peer: PeerID) -> bool:
+        ledger = self._member.ledger
+        return peer == ledger.leader_peer or (ledger.lacks_majority and peer in ledger.view)
 
     def _meet_back(self, peer: PeerID, back: Back, record: Record) -> None:
         """Tell a returning node that the run is in progress, if it has a majority. Roll back if it can never regain one."""

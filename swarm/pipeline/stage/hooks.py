@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.state.part import Part
@@ -52,3 +53,5 @@ class PeerHooks:
     """Returns whether this node, as the leader, wants the step that it is about to commit audited."""
     audit_chosen: Callable[[int], None] = lambda step: None
     """Called when the leader has chosen that step. The stage still has the state before it."""
+    may_replace_history: Callable[[PeerID], bool] = lambda peer: False
+    """See `protocols.pipeline.merge.Merge`."""

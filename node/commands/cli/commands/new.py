@@ -224,6 +224,13 @@ from murmura.swarm.planning.tables import MEMBERS_MAX
     " [default: --members]",
 )
 @click.option(
+    "--failover",
+    type=FiniteRange(1.0, 1e5),
+    metavar="MINUTES",
+    help="If a pipeline or a moe run loses most of its hosts, continue from the newest copies after"
+    " this time, without `murmura resume --force`. Meant for spot machines.",
+)
+@click.option(
     "--own-data",
     cls=GroupedOption,
     heading="Each member's own data",

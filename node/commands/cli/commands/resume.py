@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import click
 
 from murmura.node import exit_codes
 from murmura.node.commands.cli.chosen_node import ChosenNode
 from murmura.node.commands.cli.options import json_option, node_options, print_json, print_note
 from murmura.protocols.shown import shown
+
+_SILENCE_S: Final = 60.0
 
 
 @click.command()
@@ -19,7 +23,7 @@ from murmura.protocols.shown import shown
     is_flag=True,
     help="Instead, make a stalled run continue without its missing members: a pipeline without a"
     " quorum, or a moe run from backups or initial weights. Use it on one node, and only if they are gone for good."
-    " In a pipeline that an audit has halted, it dismisses the accusation.",
+    " A pipeline needs about a minute. In one that an audit has halted, it dismisses the accusation.",
 )
 @json_option
 @node_options
@@ -28,7 +32,10 @@ def command(*, as_json: bool, node: ChosenNode, force: bool = False, now: bool =
     if force and now:
         raise click.UsageError("pass only one of --force and --now")
     with node.connect() as client:
-        answer = client.call("stop_waiting" if force else "train_now" if now else "resume")
+        if force:
+            answer = client.call_patiently("stop_waiting", silence_s=_SILENCE_S)
+        else:
+            answer = client.call("train_now" if now else "resume")
     if as_json:
         print_json(answer)
     elif force:
