@@ -21,6 +21,7 @@ from murmura.protocols.earlier_names import formerly
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.links import IsRelayed, nobody_is_relayed
+from murmura.protocols.model_standing import ModelStanding
 from murmura.protocols.ports import Directory, Host, Signer, VerifySignature
 from murmura.protocols.run import RunSpec
 from murmura.swarm.calls.endpoints import Endpoint
@@ -434,6 +435,15 @@ class Recovering(Protocol):
 
     async def recovered(self) -> None:
         """Return once it has. Raises NotReadyError if something else prevents that."""
+        ...
+
+
+@runtime_checkable
+class Audited(Protocol):
+    """Additional interface of modes that check steps after they have committed them."""
+
+    async def standing(self, step: int) -> ModelStanding:
+        """Judge the model after a step of the run's present history."""
         ...
 
 

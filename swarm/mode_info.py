@@ -215,7 +215,7 @@ class ModeInfo:
     disputed_after: Callable[[Path, RunSpec], int | None] = lambda folder, run: None
     """Reads from the run directory the last step without an accused host's work, if one is accused."""
     set_aside_faulty: Callable[[StoredRun, Sequence[Path]], StoredRun] = lambda stored, _: stored
-    """Moves states to `StoredRun.faulty`, according to what any of these run directories records."""
+    """Applies `StoredRun.judged_by`, with the evidence in these directories of the run."""
     last_members: Callable[[Path], frozenset[PeerID]] = lambda folder: frozenset()
     """Reads from the run directory who the members were when this node last left the run."""
     authors: Callable[[Path], Mapping[PeerID, bool]] = lambda folder: {}

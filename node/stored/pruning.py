@@ -28,7 +28,7 @@ from murmura.swarm.state.checkpoint import (
     verify,
 )
 from murmura.swarm.state.inventory import StoredRun
-from murmura.swarm.state.start import whole_starts
+from murmura.swarm.state.whole_models import whole_models
 
 _DOWNLOADS: Final = ("shards", DOWNLOAD)
 
@@ -77,7 +77,7 @@ def _of_node(paths: Paths, entry: Entry) -> list[Surplus]:
         needed |= {checkpoint for _, checkpoint in starting_points(paths, entry)}
         older = [
             c
-            for c in (*stored.checkpoints, *stored.faulty)
+            for c in (*stored.checkpoints, *stored.undone)
             if c.folder.parent.name == FOLDER and c not in needed
         ]
         files = tuple(file for c in older for file in (c.manifest_file, c.file))
@@ -101,7 +101,7 @@ def _needed(stored: StoredRun, run: RunSpec) -> set[Checkpoint]:
     # With the copies of other stages, an older step may be the newest complete one.
     parts = info_of(run.mode).checkpoint_parts(run)
     shared = [c for c in stored.states if c.manifest.part in parts]
-    steps = {start.step for start in whole_starts(run.run_id, shared, parts)[:1]}
+    steps = {model.step for model in whole_models(shared, parts)[:1]}
     needed |= {c for c in stored.checkpoints if c.manifest.version in steps}
     return needed if not stored.refused and _are_intact(needed) else set()
 

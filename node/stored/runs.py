@@ -14,7 +14,7 @@ from murmura.node.stored.run.siblings import node_folders
 from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
-from murmura.swarm.state.inventory import StoredRun, read_inventory
+from murmura.swarm.state.inventory import StoredRun, inventory_of, read_inventory
 from murmura.swarm.state.start import AMENDMENTS
 
 if TYPE_CHECKING:
@@ -32,16 +32,21 @@ def stored_runs(state_dir: Path, also: Sequence[Path] = ()) -> Iterator[StoredRu
             continue
         found.append(read_inventory(folder, run_id, _spec(folder, run_id)))
     for stored in found:
-        yield _without_faulty_work(stored, found)
+        yield _judged(stored, found)
 
 
 def read_stored(folder: Path, run_id: RunID) -> StoredRun:
     """Raises NodeError if the run's amendments are damaged."""
-    return _without_faulty_work(read_inventory(folder, run_id, _spec(folder, run_id)))
+    return _judged(read_inventory(folder, run_id, _spec(folder, run_id)))
 
 
-def _without_faulty_work(stored: StoredRun, others: Sequence[StoredRun] = ()) -> StoredRun:
-    """Set aside a suspended host's work. Another directory of the run may record the suspension."""
+def judged_inventory(folder: Path, run: RunSpec) -> StoredRun:
+    """List a run's directory, with its undone states set aside. Blocks."""
+    return _judged(inventory_of(folder, run))
+
+
+def _judged(stored: StoredRun, others: Sequence[StoredRun] = ()) -> StoredRun:
+    """Another directory of the run may record a suspension that this one lacks."""
     if (run := stored.spec) is None:
         return stored
     same = {each.folder for each in others if each.spec and each.spec.phase_id == run.phase_id}

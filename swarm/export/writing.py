@@ -31,6 +31,7 @@ _OPTIONAL_FACTS: Final = (
     "expert_steps_max",
     "experts",
     "expert",
+    "unchecked_steps",
 )
 """Facts of some exports. They are None where they do not apply."""
 

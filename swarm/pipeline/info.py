@@ -11,12 +11,11 @@ from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
-from murmura.swarm.pipeline.audits.faulty_work import set_aside_faulty
-from murmura.swarm.pipeline.audits.state_file import disputed_after
 from murmura.swarm.pipeline.planning.defaults import DEFAULT_TABLE
 from murmura.swarm.pipeline.planning.forecast import forecast
 from murmura.swarm.pipeline.planning.timing import estimate, stage_costs
 from murmura.swarm.pipeline.recovery.journal import stored_record
+from murmura.swarm.pipeline.stored_evidence import judged, read_evidence
 from murmura.swarm.units import Unit
 
 MODE: Final = "pipeline"
@@ -185,8 +184,8 @@ INFO: Final = ModeInfo(
     stages=lambda run: pipeline_of(run).stages,
     weights_sha256=lambda run: run.settings(PipelineSpec).weights_sha256,
     last_members=last_members,
-    disputed_after=disputed_after,
-    set_aside_faulty=set_aside_faulty,
+    disputed_after=lambda folder, run: read_evidence(folder, run).disputed_after,
+    set_aside_faulty=judged,
     waits_for=waits_for,
     history_files=("records.*", "vote.*", "audits.*"),
     checkpoint_parts=checkpoint_parts,

@@ -19,6 +19,7 @@ from murmura.protocols.founding import ADMISSION
 from murmura.protocols.frames import Limits
 from murmura.protocols.health import GRACE_S
 from murmura.protocols.ids import PeerID
+from murmura.protocols.model_standing import ModelStanding
 from murmura.protocols.pipeline.copies.core import Copies
 from murmura.protocols.pipeline.copies.messages import COPIES_SERVICE
 from murmura.protocols.pipeline.holders import Holders
@@ -31,6 +32,7 @@ from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Record, is_of_history, term_of_step
 from murmura.protocols.run.judging import background_of, loss_limits
 from murmura.protocols.run.overfitting import rival_of
+from murmura.protocols.shown import counted
 from murmura.protocols.staged_inference.calls import GENERATE_SERVICE
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.answers.final import FinalScore
@@ -179,7 +181,7 @@ class PipelineMode:
             is_small=self._spec.copies,
             is_undoing=self._audit_store.has_undone,
         )
-        self._resuming = Resuming(context, self._steps_lately)
+        self._resuming = Resuming(context, self._steps_lately, self._audit_store)
         self._copying: Copying | None = None
         table = context.run.settings(PipelineSpec)
         self._uploads = Uploads(table.link_bytes_per_s(context.rates.upload_bytes_per_s))
@@ -351,6 +353,7 @@ class PipelineMode:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._presence.withdraw)
                 nursery.start_soon(peer.come_to_rest)
+        await self._audit_store.save()
 
     async def hand_over(self) -> Handover | None:
         if self._peer is None or self._monitor is None:
@@ -489,6 +492,11 @@ class PipelineMode:
         except FetchError as error:
             raise StageMissingError(f"nothing was written to {path}: {error}") from error
 
+    async def standing(self, step: int) -> ModelStanding:
+        await self._audit_store.load()
+        newest = self._last or self._came_with
+        return self._audit_store.evidence(newest).standing(newest.epoch if newest else 0, step)
+
     # --- helpers ---
 
     def _needs_stored_model(self, peer: PipelinePeer) -> bool:
@@ -623,9 +631,7 @@ class PipelineMode:
         is_first_start = not self._begun  # the flags apply to it alone
         if not node_options.host or (node_options.begin_anew and is_first_start):
             return None
-        found = await self._resuming.find(
-            goes_back=self._goes_back, step_max=self._audit_store.step_max
-        )
+        found = await self._resuming.find(goes_back=self._goes_back)
         if found is None:
             return None
         claims = found.disk.claims
@@ -698,7 +704,8 @@ class PipelineMode:
     @property
     def _awaits_audit(self) -> bool:
         """Whether an audit may still undo the last step."""
-        return self._spec.audits and not (self._audits and self._audits.core.is_settled)
+        is_settled = self._audits is not None and self._audits.core.is_settled
+        return self._spec.audits and not (is_settled and self._audit_store.has_stored_end)
 
     def _update_halt(self) -> None:
         if self._peer is not None:
@@ -847,8 +854,8 @@ class PipelineMode:
     def _credit(self, record: Record) -> None:
         """A microbatch's samples are divided equally among the stages that computed it."""
         each = self._context.run.training.batch / self._spec.microbatches / len(record.stages)
-        counted = dict.fromkeys(record.view, 0) | record.counted
-        samples = {peer: each * ids.bit_count() for peer, ids in counted.items()}
+        work = dict.fromkeys(record.view, 0) | record.counted
+        samples = {peer: each * ids.bit_count() for peer, ids in work.items()}
         self._context.contributions.accept(record.step, samples)
 
     def _record_validation(self, record: Record) -> None:
@@ -878,6 +885,14 @@ class PipelineMode:
 
     def _is_in(self, record: Record, came_with: Record) -> None:
         """Handle this node's admission. If it joined another history, set its files aside so that the two are never mixed."""
+        if (
+            self._given_up is not None
+            and (shared := shared_step(came_with, record)) < came_with.step
+        ):
+            self._fork_warnings = (
+                "the members were separated, and this node has joined the other side: it discarded"
+                f" {counted(came_with.step - shared, 'step')} after step {shared:,}",
+            )
         self._given_up = self._came_with = None
         self._forcing.admitted()
         if is_of_history(record, came_with.epoch, 0):
@@ -889,9 +904,4 @@ class PipelineMode:
             f"term {shown(came_with.epoch)} at step {came_with.step}, for term {shown(record.epoch)} at step {record.step};"
             f" its checkpoints are in {where}"
         )
-        if (shared := shared_step(came_with, record)) < came_with.step:
-            self._fork_warnings = (
-                f"the members were separated, and the other side's model has won: this side's steps"
-                f" {shared + 1:,} to {came_with.step:,} are discarded, and kept in {where}",
-            )
         log.warning("joined another history of the run, and abandoned %s", self._gave_up)

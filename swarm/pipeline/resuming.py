@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 import trio
 from torch import Tensor
@@ -14,7 +14,8 @@ from murmura.protocols.pipeline.restart_messages import Offer
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import Record, leads_to
 from murmura.swarm.mode import RunContext
-from murmura.swarm.pipeline.copies.stored import as_state, complete_steps
+from murmura.swarm.pipeline.audits.store import AuditStore
+from murmura.swarm.pipeline.copies.stored import as_state
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_stage
 from murmura.swarm.pipeline.recovery.restarting import FromDisk, offer_of, read_disk
 from murmura.swarm.pipeline.stage.parts import part_name
@@ -22,6 +23,7 @@ from murmura.swarm.state.checkpoint import Checkpoint
 from murmura.swarm.state.copy_files import is_compact
 from murmura.swarm.state.final import read_final
 from murmura.swarm.state.inventory import inventory_of
+from murmura.swarm.state.whole_models import whole_models
 
 
 class Resuming:
@@ -29,12 +31,13 @@ class Resuming:
     steps: Receives the record that committed each loaded state, by step.
     """
 
-    def __init__(self, context: RunContext, steps: dict[int, Record]) -> None:
+    def __init__(self, context: RunContext, steps: dict[int, Record], audits: AuditStore) -> None:
         self.stage: int | None = None
         """The stage that this node hosted last, in a run with copies. `find` sets it."""
         self._context = context
         self._spec = pipeline_of(context.run)
         self._steps = steps
+        self._audits = audits
 
     async def state_after(
         self, stage: int, record: Record, *, is_lost: bool
@@ -57,14 +60,11 @@ class Resuming:
                 return tensors
         return None
 
-    async def find(
-        self, *, goes_back: bool, step_max: Callable[[Record], int | None] = lambda record: None
-    ) -> FromDisk | None:
+    async def find(self, *, goes_back: bool) -> FromDisk | None:
         """Return what this node offers for a restart, or None if there is nothing.
 
         Args:
           goes_back: The members have given up the run's current state.
-          step_max: Returns the last sound step, if a record's history contains a faulty host's work.
         """
         context = self._context
         journal = context.folder / JOURNAL
@@ -88,15 +88,16 @@ class Resuming:
             found = dataclasses.replace(found, disk=disk)
         if found is None or self.stage is None:
             return found
-        if (sound := step_max(found.disk.newest)) is not None:
+        if (sound := self._audits.step_max(found.disk.newest)) is not None:
             found = dataclasses.replace(found, disk=found.disk.until(sound))
             copies = [copy for copy in copies if copy.manifest.version <= sound]
             goes_back = goes_back or sound == context.run.first_step
         # Members that stopped before the first step have only the initial state to resume from.
         if found.disk.newest.step == 0 and found.disk.newest.index and context.members_known:
             goes_back = True
-        usable = (copy for copy in copies if leads_to(found.disk.newest, *copy.manifest.order))
-        step = max(complete_steps(usable, self._spec.stages), default=None)
+        parts = list(map(part_name, range(self._spec.stages)))
+        models = whole_models(copies, parts, self._audits.evidence(found.disk.newest).standing)
+        step = models[0].step if models else None
         disk = found.disk.with_copies(step, self.stage, context.run.first_step, goes_back=goes_back)
         return dataclasses.replace(found, disk=disk)
 

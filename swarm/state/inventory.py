@@ -5,10 +5,11 @@ Resuming, exporting, amending, pruning and a team's queue all start from it, in 
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from murmura.protocols.ids import RunID
+from murmura.protocols.model_standing import Judge, ModelStanding, without_evidence
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import ValidationHistory
 from murmura.swarm.state.abandoned import abandoned_checkpoints
@@ -47,7 +48,30 @@ class StoredRun:
     final: FinalRecord | None = None
     """None in a run that is unfinished, or that an earlier release has finished."""
     faulty: list[Checkpoint] = field(default_factory=list)
-    """States with a suspended host's work, which `ModeInfo.set_aside_faulty` has moved here."""
+    """States with a suspended host's work. `judged_by` moves them here, like the following."""
+    superseded: list[Checkpoint] = field(default_factory=list)
+    """States from which the run has gone back for another reason."""
+    judge: Judge = without_evidence
+
+    def judged_by(self, judge: Judge) -> StoredRun:
+        """Set the undone states aside, so that nothing continues from them by accident."""
+        undone = {state: judge(*state.manifest.order).undone for state in self.states}
+        return replace(
+            self,
+            checkpoints=[state for state in self.checkpoints if not undone[state]],
+            copies=[state for state in self.copies if not undone[state]],
+            faulty=[state for state in undone if undone[state] == "faulty"],
+            superseded=[state for state in undone if undone[state] == "superseded"],
+            judge=judge,
+        )
+
+    def standing(self, step: int) -> ModelStanding:
+        """Judge the model after a step, in the history of the newest state that counts."""
+        return self.judge(max((state.manifest.epoch for state in self.states), default=0), step)
+
+    @property
+    def undone(self) -> list[Checkpoint]:
+        return [*self.superseded, *self.faulty]
 
     @property
     def states(self) -> list[Checkpoint]:
@@ -56,11 +80,11 @@ class StoredRun:
 
     @property
     def has_weights(self) -> bool:
-        return bool(self.states or self.best or self.start or self.faulty)
+        return bool(self.states or self.best or self.start or self.undone)
 
 
 def inventory_of(folder: Path, run: RunSpec) -> StoredRun:
-    """List a run's directory. Blocks."""
+    """List a run's directory, including any undone states. Blocks."""
     return read_inventory(folder, run.run_id, run)
 
 

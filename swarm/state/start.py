@@ -13,6 +13,7 @@ from typing import Final, TypeAlias
 from murmura.protocols.ids import RunID
 from murmura.protocols.run.start import StartSpec, start_digest
 from murmura.swarm.state.checkpoint import FOLDER, WHOLE, Checkpoint, scan
+from murmura.swarm.state.whole_models import whole_models
 
 FETCHED: Final = "start"
 """Run subdirectory for files of the starting checkpoint that were fetched from other nodes."""
@@ -68,13 +69,10 @@ def whole_starts(
     Args:
       parts: All parts of a full checkpoint of the run.
     """
-    by_order: dict[tuple[int, int], list[Checkpoint]] = {}
-    for checkpoint in checkpoints:
-        by_order.setdefault(checkpoint.manifest.order, []).append(checkpoint)
     return [
-        StartSpec(run=str(run), step=order[1], sha256=start_digest(files_of(group)))
-        for order, group in sorted(by_order.items(), reverse=True)
-        if order[1] > 0 and {c.manifest.part for c in group} == set(parts)
+        StartSpec(run=str(run), step=model.step, sha256=start_digest(files_of(model.files)))
+        for model in whole_models(checkpoints, parts)
+        if model.step > 0
     ]
 
 

@@ -21,6 +21,7 @@ TABLES = {
 EXPORT_KEYS = {
     *("path", "model", "run", "run_id", "step", "bytes", "validation_loss", "models"),
     *("moe", "trunks", "expert_steps_min", "expert_steps_max", "experts", "expert"),
+    "unchecked_steps",
 }
 """The same in every mode, and with or without a running node."""
 RUN = """

@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from murmura.node.stored.run.siblings import write_siblings
+from murmura.swarm.pipeline.audits.account_file import ACCOUNT_FILE
 from murmura.swarm.pipeline.stage.transcript import Transcript
 from testkit.attacks.stages import FALSE_ACCUSER, FAULTS, SOUND
 from testkit.world.exports import model_hash
@@ -52,6 +53,8 @@ def sound_model():
         _, hosts = await start(world)
         model = await final_model(world, *hosts)
         assert (await hosts[1].output("status")).count("audited to step 9") == 3
+        for host in hosts:
+            assert (await exported(host))["unchecked_steps"] == []
         return model
 
     return play(scenario)
@@ -342,5 +345,63 @@ def test_a_machine_that_hosts_all_stages_has_neither_audits_nor_copies_elsewhere
         assert section["stages_only_once"] == [0, 1, 2]
         assert "stage 1 is not audited: no other machine can check it" in section["warnings"]
         assert "no member can take a copy" in (await hosts[1].murmura("leave")).stderr
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("successor", ["replacement", "recut"])
+def test_the_steps_of_a_host_that_leaves_before_its_audit_stay_marked(successor):
+    async def scenario(world):
+        run, (owner, faulty, other) = await start(world)
+        set_fault(faulty, NEGATED)
+        await world.until(lambda: owner.step >= 6)
+        last = json.loads(await faulty.output("leave --json"))["step"]
+        await faulty.stop()
+        if successor == "recut":
+            await owner.output("amend --recut")
+        else:
+            await run.join(other := world.node("d"), owner)
+        await final_model(world, owner, other)
+        assert f"steps 3 to {last} has passed no audit" in str(other.progress.warnings)
+        await other.kill()
+        for node in owner, other:
+            facts = await exported(node)
+            assert facts["unchecked_steps"] == [[3, last]]
+            assert sum("has passed no audit" in text for text in facts["warnings"]) == 1
+
+        (account,) = other.state_dir.glob(f"runs/*/{ACCOUNT_FILE}")
+        account.unlink()
+        assert (await exported(other))["unchecked_steps"] == [[1, last]]
+
+    play(scenario)
+
+
+def test_a_run_from_before_accounts_is_judged_by_its_journal():
+    async def scenario(world):
+        _, hosts = await start(world)
+        await final_model(world, *hosts)
+        await hosts[0].stop()
+        (account,) = hosts[0].state_dir.glob(f"runs/*/{ACCOUNT_FILE}")
+        account.unlink()
+        assert (await exported(hosts[0]))["unchecked_steps"] == []
+        assert json.loads(await hosts[0].output("runs --json"))["runs"][0]["state"] == "finished"
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("restarted", ["abc", "b"])
+def test_a_restart_during_the_last_audit_repeats_it(restarted):
+    async def scenario(world):
+        _, hosts = await start(world, THREE.with_keys({"training.steps": 5}))
+        set_fault(hosts[1], NEGATED)
+        while hosts[0].step < 5:  # noqa: ASYNC110 - polls
+            await trio.sleep(0.01)
+        for node in map(world.node, restarted):
+            await node.kill()
+        assert json.loads(await hosts[1].output("runs --json"))["runs"][0]["state"] == "stopped"
+        for node in map(world.node, restarted):
+            node.start()
+        await world.until(lambda: named(hosts[0], "suspensions") or hosts[0].progress.finished)
+        assert named(hosts[0], "suspensions") == {str(hosts[1].peer_id)}
 
     play(scenario)

@@ -105,7 +105,8 @@ def test_members_that_were_only_cut_off_end_with_the_same_model(has_replacements
             await trio.sleep(150)
         world.internet.partition()
         model = await common_model(world, *nodes)
-        assert "went back" in str(nodes[1].progress.warnings)
+        notice = "discarded 3 steps after step 1" if has_replacements else "went back 3 steps"
+        assert notice in str(nodes[1].progress.warnings)
         return model
 
     assert play(scenario) == undisturbed

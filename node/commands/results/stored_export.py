@@ -25,6 +25,7 @@ from murmura.node.stored.history.contributions import read_ledger
 from murmura.node.stored.history.model_card import write_credits
 from murmura.node.stored.run.last_run import addressed_run
 from murmura.node.stored.runs import amendments_of, stored_runs
+from murmura.protocols.model_standing import ModelStanding
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.judging import remedy
 from murmura.protocols.run.overfitting import Overfitting
@@ -91,14 +92,14 @@ def export_file(path: Path, file: Path, state_dir: Path) -> dict[str, Any]:
         alone = replace(
             run, checkpoints=[], copies=[], best={}, start=None, history=ValidationHistory()
         )
-        for found in (run.checkpoints, run.faulty, run.abandoned, list(run.best.values())):
+        for found in (run.checkpoints, run.undone, run.abandoned, list(run.best.values())):
             step = next((c.manifest.version for c in found if c.file.with_suffix("") == stem), None)
             if step is None:
                 continue
             best = {p: c for p, c in run.best.items() if c in found and p.validation.step == step}
             if best:
                 return export_runs(path, [replace(alone, best=best)], best=True)
-            sound = [] if found is run.faulty else found
+            sound = [] if found == run.undone else found
             return export_runs(path, [replace(alone, checkpoints=sound)], step=step)
     raise NodeError(f"{file} is not an intact checkpoint", "`murmura checkpoints list` shows them")
 
@@ -115,7 +116,7 @@ def export_abandoned(
         raise NodeError(f"this node has left no work behind at step {step}", hint)
     history = ValidationHistory()  # the stored one is that of the surviving lineage
     runs = [
-        replace(r, checkpoints=r.abandoned, copies=[], start=None, history=history)
+        replace(r, checkpoints=r.abandoned, copies=[], superseded=[], start=None, history=history)
         for r in runs
         if r.abandoned
     ]
@@ -139,7 +140,8 @@ def export_runs(
     from murmura.node.stored.exports.checkpoints import export_checkpoints
 
     runs = [run for run in runs if run.run_id == spec.run_id]
-    found, warnings = _usable_states(runs, step, best=best)
+    found, undone = _usable_states(runs, step, best=best)
+    warnings: list[str] = []
     histories = [run.history for run in runs]
     folder = runs[0].folder
     if diverged := [h.diverged_at for h in histories if h.diverged_at is not None]:
@@ -180,6 +182,10 @@ def export_runs(
                 f"only some stages of step {newest:,} were found; `murmura export PATH --also DIR`"
                 " reads the others from their hosts' state directories"
             )
+    if not abandoned:
+        standing = undone or _standing(runs, facts["step"])
+        facts |= {"unchecked_steps": standing.unchecked}
+        warnings += standing.warnings
     audited = info_of(spec.mode).disputed_after(folder, spec)
     if audited is not None and audited < facts["step"]:
         warnings.append(
@@ -198,18 +204,34 @@ def export_runs(
 
 def _usable_states(
     runs: Sequence[StoredRun], step: int | None, *, best: bool
-) -> tuple[list[Checkpoint], list[str]]:
-    """Return the states and any warning. A faulty host's work is used only if its step is named."""
+) -> tuple[list[Checkpoint], ModelStanding | None]:
+    """Return the states to export from, and their standing if they are undone.
+
+    An undone step is used only if it is named, and has not been trained again.
+    """
     found = [checkpoint for run in runs for checkpoint in run.states]
-    faulty = [checkpoint for run in runs for checkpoint in run.faulty]
-    if step in {c.manifest.version for c in faulty} - {c.manifest.version for c in found}:
-        return faulty, [f"step {step:,} has a faulty host's work, so this model may be damaged"]
-    if faulty and not (found or best or any(run.start for run in runs)):
+    named = [(run, c) for run in runs for c in run.undone if c.manifest.version == step]
+    if named:
+        run, newest = max(named, key=lambda pair: pair[1].manifest.epoch)
+        terms = (c.manifest.epoch for c in found if c.manifest.version == step)
+        if max(terms, default=0) <= newest.manifest.epoch:
+            return [*found, *(c for _, c in named)], run.judge(*newest.manifest.order)
+    if any(run.undone for run in runs) and not (found or best or any(run.start for run in runs)):
+        cause = "has a faulty host's work" if any(run.faulty for run in runs) else "was discarded"
         raise NodeError(
-            "every stored step has a faulty host's work, and must be trained again",
+            f"every stored step {cause}, and must be trained again",
             "resume the run with `murmura run`, and see `murmura status`",
         )
-    return found, []
+    return found, None
+
+
+def _standing(runs: Sequence[StoredRun], step: int) -> ModelStanding:
+    """Judge a step by the directory of the node that has come furthest."""
+
+    def newest_state(run: StoredRun) -> tuple[int, int]:
+        return max((state.manifest.order for state in run.states), default=(0, 0))
+
+    return max(runs, key=newest_state).standing(step)
 
 
 def _without_outdated_devices(runs: Sequence[StoredRun]) -> list[StoredRun]:

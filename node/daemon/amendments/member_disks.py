@@ -11,6 +11,7 @@ import trio
 from murmura.node.daemon.amendments.gathering import Gathering
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.modes import info_of
+from murmura.node.stored.runs import judged_inventory
 from murmura.protocols.amendments.disks import (
     SERVICE,
     STATES_MAX,
@@ -26,7 +27,6 @@ from murmura.protocols.ids import PeerID
 from murmura.swarm.calls import Caller, Incoming, Refusal
 from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.state.checkpoint import Checkpoint, scan
-from murmura.swarm.state.inventory import inventory_of
 
 DISK: Final = Rpc(SERVICE, EMPTY, plain(Disk), timeout_s=20.0)
 """Patient, because a member does not answer while it loads torch."""
@@ -74,7 +74,7 @@ class MemberDisks:
 
     def _undisputed_states(self) -> list[Checkpoint]:
         """Blocks. A suspended host still has the steps that the other members have undone."""
-        states = inventory_of(self._folder, self._run).states
+        states = judged_inventory(self._folder, self._run).states
         last = self._info.disputed_after(self._folder, self._run)
         return [state for state in states if last is None or state.manifest.version <= last]
 

@@ -14,13 +14,13 @@ from murmura.node.daemon.training.mode_duty import DutyService
 from murmura.node.daemon.training.service import TrainingService
 from murmura.node.modes import info_of
 from murmura.node.stored.run_file.file_places import OWN_TEXT, TEXT
+from murmura.node.stored.runs import judged_inventory
 from murmura.protocols.run import ShardsSpec
 from murmura.protocols.run.traits import Feature
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.shards.opening import stored_list
 from murmura.swarm.mode import NotReadyError, ServesResults
 from murmura.swarm.model_files.folder import check_files, has_hash
-from murmura.swarm.state.inventory import inventory_of
 
 _SHARDS_CHECKED: Final = 16
 """A member hashes each shard that it is asked for, so the corpus is sampled."""
@@ -42,7 +42,7 @@ async def holdings_of(participation: Participation, *, mode_hands_over: bool) ->
     """Raises NotReadyError."""
     run = participation.run
     info = info_of(run.mode)
-    stored = await trio.to_thread.run_sync(inventory_of, participation.membership.folder, run)
+    stored = await trio.to_thread.run_sync(judged_inventory, participation.membership.folder, run)
     parts = info.checkpoint_parts(run)
     has_stages = info.stages(run) > 0
     is_divided = has_stages or len(parts) > 1

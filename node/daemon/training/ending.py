@@ -14,12 +14,12 @@ import trio
 from murmura.node.modes import info_of
 from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.node.stored.exports.destination import fingerprint, guard_for
+from murmura.node.stored.runs import judged_inventory
 from murmura.protocols.export_guard import ExportGuard, LesserModelError
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import Concluding, ExportRefusedError, Mode, Progress
 from murmura.swarm.mode_info import GUARD, ExportOptions
 from murmura.swarm.state.final import FinalRecord, read_final, revision_of, write_final
-from murmura.swarm.state.inventory import inventory_of
 
 if TYPE_CHECKING:
     from murmura.swarm.export.stored_model import StoredModel
@@ -211,8 +211,10 @@ class Ending:
     def _load(self) -> tuple[StoredModel, str] | None:
         from murmura.node.stored.exports.checkpoints import find_final  # loads torch
 
-        stored = inventory_of(self._folder, self._run)
-        if self._record is None and stored.history.diverged_at is not None:
+        stored = judged_inventory(self._folder, self._run)
+        has_diverged = stored.history.diverged_at is not None
+        is_settled = stored.standing(self._run.training.steps).is_settled
+        if self._record is None and (has_diverged or not is_settled):
             return None
         return find_final(self._run, stored.states, self.sha256)
 

@@ -52,6 +52,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.errors import ClosedError
 from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.mode import (
+    Audited,
     ExportRefusedError,
     Mode,
     Progress,
@@ -479,6 +480,10 @@ class TrainingService:
                     warnings += final_model_advice(
                         Overfitting(run, checkpoints.best.history, progress.answers)
                     )
+            if isinstance(self._mode, Audited):
+                standing = await self._mode.standing(facts["step"])
+                facts |= {"unchecked_steps": standing.unchecked}
+                warnings += [text for text in standing.warnings if text not in warnings]
             return facts | {
                 "warnings": [*notes, *facts.get("warnings", ()), *warnings, *progress.problems]
             }

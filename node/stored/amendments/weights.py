@@ -12,13 +12,12 @@ from typing import Any, Literal, TypeAlias
 
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.paths import make_private_dir
-from murmura.node.modes import info_of
 from murmura.node.stored.amendments.store import Store
+from murmura.node.stored.runs import judged_inventory
 from murmura.swarm.state.abandoned import abandoned_checkpoints
 from murmura.swarm.state.best_files import scan_best
 from murmura.swarm.state.checkpoint import scan
 from murmura.swarm.state.copy_files import scan_copies
-from murmura.swarm.state.inventory import inventory_of
 from murmura.swarm.state.start import PARAMETERS_SUFFIX, parameters_file
 
 Rewind: TypeAlias = int | Literal["best"] | None
@@ -64,7 +63,7 @@ def _write_stored(path: Path, store: Store, *, best: bool) -> int:
     from murmura.node.stored.exports.checkpoints import export_checkpoints
 
     run = store.active().run
-    stored = info_of(run.mode).set_aside_faulty(inventory_of(store.folder, run), [store.folder])
+    stored = judged_inventory(store.folder, run)
     found = stored.states
     if not (found or stored.refused or best) and run.amendment is not None:
         return run.first_step and _write_step(path, store, None, run.first_step)

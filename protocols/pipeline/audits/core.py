@@ -6,6 +6,9 @@ Rules:
   - A stage's audited step advances when its hosts pass. Members take it from the leader.
   - An accusation halts training, and two further members examine its evidence (`disputes`).
   - The run is finished only when the audit of its last step has ended without an accusation.
+  - A restart destroys the transcripts. If one interrupts that audit, the members wait for the hosts,
+    and repeat the last step once.
+  - Work that no audit has covered stays in the `account`.
 
 Invariant: the run can return to a state from before any fault that lasts. A stage's audited step t
 means that its hosts computed step t + 1 correctly, so a lasting fault began later. The leader
@@ -23,6 +26,7 @@ from typing import Final, assert_never
 
 from murmura.protocols.core import Received, Send
 from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.audits.account import Account, Repeat, Work
 from murmura.protocols.pipeline.audits.assigning import Auditors, StepAudit, subjects_of
 from murmura.protocols.pipeline.audits.disputes import AuditState, Disputes, Statement, Suspension
 from murmura.protocols.pipeline.audits.events import (
@@ -45,7 +49,7 @@ from murmura.protocols.pipeline.audits.messages import (
     Subject,
 )
 from murmura.protocols.pipeline.events import LedgerSettings
-from murmura.protocols.pipeline.view import Record, parted_at
+from murmura.protocols.pipeline.view import Record, parted_at, term_of_step
 
 REPEAT_S: Final = 5.0
 _SILENT_S: Final = 60.0
@@ -54,10 +58,21 @@ _FINAL_S_MAX: Final = 1800.0
 """A finished run waits this long for the audit of its last step."""
 _FINAL_REPORT_S: Final = 15.0
 """It waits this long for a leader that sends no reports."""
+_RETURN_S: Final = 120.0
+"""It waits this long for the hosts with which it could repeat an interrupted audit."""
+_INTERRUPTIONS: Final = ("no-auditor", "no-copy", "no-trace")
 _RETRY_S: Final = 30.0
 _CONFIRMERS: Final = 2
 _CONTRADICTIONS: Final = 3
 """In a row. A repeated call can cause one between honest hosts."""
+
+
+def step_to_return_to(record: Record, disputes: Disputes, account: Account) -> int | None:
+    """Return the last step of a record's history that may stay, or None if all may."""
+    if (audited := disputes.step_max(record)) is not None:
+        return audited
+    repeat = account.repeat
+    return repeat.back_to if repeat is not None and repeat.is_due(record) else None
 
 
 class Audits:
@@ -76,11 +91,13 @@ class Audits:
         *,
         excludes: Callable[[PeerID], bool],
         is_expelled: Callable[[PeerID], bool],
+        account: Account | None = None,
     ) -> None:
         initial = (StageAudit(settings.first_step),) * settings.stages
         self.stages = stored.stages if len(stored.stages) == settings.stages else initial
         self.situation = situation
         self.disputes = Disputes(stored)
+        self.account = account or Account(step=settings.first_step)
         self.accusations: list[Statement] = []
         """The open ones."""
         self.suspensions: list[Suspension] = []
@@ -101,13 +118,15 @@ class Audits:
         self._results: dict[Subject, tuple[float, Finding]] = {}
         self._contradictions: Counter[PeerID] = Counter()
         self._heard: dict[PeerID, tuple[float, Report]] = {}
-        self._told: dict[PeerID, tuple[float, Report]] = {}
-        self._finished_s = math.inf
+        self._told: dict[PeerID, tuple[float, tuple[Report, Repeat | None]]] = {}
+        self._have_settled: dict[PeerID, bool] = {}
+        """By the members' accounts of the last step. Releases before 0.11 send none."""
+        self._finished_s = self._interrupted_s = math.inf
 
     @property
     def step_max(self) -> int | None:
         """The step to which the run must return, if it must."""
-        return self.disputes.step_max(self.situation.record)
+        return step_to_return_to(self.situation.record, self.disputes, self.account)
 
     @property
     def halts(self) -> bool:
@@ -126,6 +145,8 @@ class Audits:
         subjects = [job.subject for job in self.jobs]
         subjects += [each.finding.subject for each in self.accusations]
         steps = {self._chosen_step, self._overtaken_step, self.step_max}
+        if self.situation.record.step == self._settings.steps:
+            steps.add(self._settings.steps - 1)
         steps.update(each.finding.audited_step for each in self.accusations)
         steps.update((each.step for each in self.stages), (each.step for each in subjects))
         return frozenset(step for step in steps if step is not None)
@@ -167,8 +188,12 @@ class Audits:
         """Handle one event, and return its effects in order."""
         match event:
             case Observed():
+                before = self.situation.record.view
+                self.account = self.account.following(event.situation.record, before)
                 self.situation = event.situation
                 self._follow_term(event.situation.record)
+            case Received(message=Account() as account):
+                self._hear_account(event.peer, account)
             case Received():
                 self._hear(event.now_s, event.peer, event.message)
             case StepChosen(now_s, record, before):
@@ -197,7 +222,8 @@ class Audits:
         )
         self._term = record.epoch
         self._audit = self._chosen_step = self._overtaken_step = None
-        self._finished_s = math.inf
+        self._have_settled.clear()
+        self._finished_s = self._interrupted_s = math.inf
         self.is_settled = False
 
     def _hear(self, now_s: float, peer: PeerID, report: Report) -> None:
@@ -216,6 +242,17 @@ class Audits:
                 if peer == self.situation.leader and finding.outcome == "confirmed":
                     self.disputes.align(finding)
 
+    def _hear_account(self, peer: PeerID, theirs: Account) -> None:
+        record = self.situation.record
+        if peer not in record.view or self.is_suspended(peer):
+            return
+        self.account = self.account.informed_by(peer, theirs)
+        if (theirs.term, theirs.step) == (self._term, self._settings.steps):
+            self._have_settled[peer] = theirs.settled
+        repeat = theirs.repeat
+        if repeat and repeat.is_due(record) and self._may_repeat_from(repeat.back_to):
+            self.account = replace(self.account, repeat=repeat)
+
     def _is_known(self, subject: Subject) -> bool:
         record = self.situation.record
         is_past = (subject.term, subject.step) < (record.epoch, record.step)
@@ -224,6 +261,12 @@ class Audits:
     def _note(self, peer: PeerID, finding: Finding) -> None:
         if not self.is_settled:  # the members may have taken the model home
             self.disputes.hear(peer, finding)
+        subject = finding.subject
+        if finding.outcome == "passed" and subject.host != peer and subject.term == self._term:
+            # A host that has failed and been repaired does not vouch for its former self.
+            failures = (s for s in self.disputes.suspensions if s.subject.host == subject.host)
+            first = max((each.audited_step + 1 for each in failures), default=0)
+            self.account = self.account.without(Work(first, subject.step + 1, subject.host))
 
     def _examined(self, now_s: float, subject: Subject, outcome: Outcome) -> None:
         self._examining = None
@@ -310,15 +353,54 @@ class Audits:
         if self.situation.record.step < self._settings.steps or self.halts or self.is_settled:
             return
         self._finished_s = min(self._finished_s, now_s)
-        if self._leads:
-            has_ended = self._audit is None
-        elif report := self._leaders_report:
+        report = None if self._leads else self._leaders_report
+        if report is not None:
             has_ended = report.settled
+        elif self._leads and self._audit is not None:
+            has_ended = False
+        elif self._is_interrupted:
+            self._interrupted_s = min(self._interrupted_s, now_s)
+            has_ended = now_s >= self._interrupted_s + _RETURN_S
+            if not has_ended and (repeat := self._possible_repeat()):
+                self.account = replace(self.account, repeat=repeat)
+                return
+        elif self._leads:
+            has_ended = True
         else:
             has_ended = now_s >= self._finished_s + _FINAL_REPORT_S
         if has_ended or now_s >= self._finished_s + _FINAL_S_MAX:
             self.is_settled = True
+            self.account = replace(self.account, settled=True)
             self._audit = None
+
+    @property
+    def _is_interrupted(self) -> bool:
+        """Whether the last step lacks a verdict that training it again could bring."""
+        step = self._settings.steps - 1
+        is_dismissed = any(s.finding.subject.step == step for s in self.disputes.statements)
+        if is_dismissed or any(self._have_settled.values()) or not self._may_repeat_from(step):
+            return False
+        has_seen_end = self._chosen_step == step and self._audit is None
+        obstacles = {each.obstacle for each in self.stages if each.step < step}
+        return not obstacles.isdisjoint(_INTERRUPTIONS if has_seen_end else (None, *_INTERRUPTIONS))
+
+    def _may_repeat_from(self, step: int) -> bool:
+        """Any member can ask for it, so it happens once, and loses no audited state."""
+        account = self.account
+        last = self._settings.steps
+        was_repeated = account.repeat is not None and account.repeat.step == last
+        oldest = max(self._settings.first_step + 1, min(each.step for each in self.stages))
+        return oldest <= step < last == account.step and not (account.settled or was_repeated)
+
+    def _possible_repeat(self) -> Repeat | None:
+        """As the leader, decide on it once all stages have hosts that will follow."""
+        record = self.situation.record
+        others = (peer for peer in record.view if peer != self._me)
+        all_answer = all(peer in self._heard and peer in self._have_settled for peer in others)
+        steps = list(filter(self._may_repeat_from, self.situation.copied_steps))
+        if self._leads and steps and all_answer and self.situation.has_all_stages:
+            return Repeat(term=term_of_step(record), step=record.step, back_to=max(steps))
+        return None
 
     def _examine(self, now_s: float) -> Iterator[Effect]:
         """Examine one subject at a time."""
@@ -345,9 +427,11 @@ class Audits:
     def _tell(self, now_s: float) -> Iterator[Effect]:
         view = self.situation.record.view
         report = self.report
+        news = report, self.account.repeat
         self._told = {peer: told for peer, told in self._told.items() if peer in view}
         for peer in view:
             told_s, told = self._told.get(peer, (-math.inf, None))
-            if peer != self._me and (told != report or now_s >= told_s + REPEAT_S):
-                self._told[peer] = now_s, report
+            if peer != self._me and (told != news or now_s >= told_s + REPEAT_S):
+                self._told[peer] = now_s, news
+                yield Send(peer, self.account)
                 yield Send(peer, report)

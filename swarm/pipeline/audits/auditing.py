@@ -12,6 +12,7 @@ from murmura.protocols.core import Received, Send
 from murmura.protocols.formats import plain
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.audits.account import Account
 from murmura.protocols.pipeline.audits.core import REPEAT_S, Audits
 from murmura.protocols.pipeline.audits.events import (
     Dismissed,
@@ -54,6 +55,9 @@ AUDITS: Final = Rpc(
     limits=Limits(header_bytes_max=1 << 19, body_bytes_max=0, tensors_max=0),
 )
 """Members cast their reports. A call with nil returns the receiver's."""
+_ACCOUNT: Final = plain(Account).or_none()
+ACCOUNTS: Final = Rpc("accounts", _ACCOUNT, _ACCOUNT, timeout_s=REPEAT_S, limits=AUDITS.limits)
+"""The same for accounts. It is a separate service, because releases before 0.11 lack it."""
 
 
 class Peer(Member, Protocol):
@@ -125,11 +129,13 @@ class Auditing:
             own_roots=self._own_roots,
         )
         self.endpoints = AUDITS.serve(self._answer, limits_for=self._limits_for)
+        self.endpoints |= ACCOUNTS.serve(self._answer_account, limits_for=self._limits_for)
         self.endpoints[TRACES.name] = self._traces.endpoint
 
     async def run(self) -> None:
         """Until cancelled."""
         self._resources.caller.mark_optional(AUDITS.name)
+        self._resources.caller.mark_optional(ACCOUNTS.name)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._ask_for_reports)
             if self._copying is not None:
@@ -188,6 +194,7 @@ class Auditing:
             self._store.state,
             excludes=lambda peer: context.excludes(peer) or context.is_expelled(peer),
             is_expelled=context.is_expelled,
+            account=self._store.account,
         )
         self._feed(Observed(trio.current_time(), situation))
 
@@ -199,6 +206,7 @@ class Auditing:
         holdings = copying.core.holdings if copying and copying.core else None
         inventories = holdings.inventories if holdings else {}
         chosen = self._chosen
+        all_are_ready = all(each.synced and not each.leaving for each in inventories.values())
         return Situation(
             record=record,
             leader=ledger.leader_peer or record.lead,
@@ -207,6 +215,7 @@ class Auditing:
             weights={peer: inventory.weights for peer, inventory in inventories.items()},
             copied_steps=holdings.complete_steps if holdings else (),
             is_copying=bool(copying and chosen and copying.is_fetching(chosen.record.step - 1)),
+            has_all_stages=holdings is not None and not holdings.lost and all_are_ready,
         )
 
     def _feed(self, event: Event) -> None:
@@ -214,13 +223,15 @@ class Auditing:
             return
         for effect in core.handle(event):
             match effect:
+                case Send(peer, Account() as account):
+                    ACCOUNTS.tell(self._resources.caller, peer, account)
                 case Send(peer, report):
                     AUDITS.tell(self._resources.caller, peer, report)
                 case Examine():
                     self._order.send_nowait(effect)
                 case _:
                     assert_never(effect)
-        self._store.update(core.state)
+        self._store.update(core.state, core.account)
         self._peer.suspended = frozenset(each.subject.host for each in core.suspensions)
         if self._copying is not None:
             self._copying.audits = AuditNeeds(
@@ -277,10 +288,11 @@ class Auditing:
                 situation = self.core.situation
                 peers = [peer for peer in situation.record.view if peer != self._context.me]
                 peers.sort(key=situation.leader.__ne__)
-                found = await AUDITS.ask_all(self._resources.caller, peers[:_ASKED_MAX], None)
-                for peer, report in found.items():
-                    if report is not None:
-                        self._feed(Received(trio.current_time(), peer, report))
+                reports = await AUDITS.ask_all(self._resources.caller, peers[:_ASKED_MAX], None)
+                accounts = await ACCOUNTS.ask_all(self._resources.caller, list(reports), None)
+                for peer, message in (*accounts.items(), *reports.items()):
+                    if message is not None:
+                        self._feed(Received(trio.current_time(), peer, message))
             await trio.sleep(REPEAT_S)
 
     def _limits_for(self, peer: PeerID) -> Limits:
@@ -293,4 +305,11 @@ class Auditing:
             return self.core.report if self.core and self._copying else None
         self.observe()
         self._feed(Received(trio.current_time(), incoming.peer, report))
+        return None
+
+    @ACCOUNTS.handler
+    async def _answer_account(self, incoming: Incoming, account: Account | None) -> Account | None:
+        if account is None:
+            return self.core.account if self.core else None
+        self._feed(Received(trio.current_time(), incoming.peer, account))
         return None

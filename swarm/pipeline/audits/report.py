@@ -6,6 +6,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from murmura.protocols.model_standing import Steps, unchecked_notice
+from murmura.protocols.pipeline.audits.account import steps_of
 from murmura.protocols.pipeline.audits.assigning import AUDITED_REPLICAS_MAX
 from murmura.protocols.pipeline.audits.core import Audits
 from murmura.protocols.pipeline.audits.disputes import Statement, Suspension, is_undone
@@ -44,8 +46,10 @@ class AuditReport:
         core = self.core
         if core.is_suspended(self.context.me):
             return "the end of this node's suspension"
-        if core.step_max is not None:
+        if core.disputes.step_max(core.situation.record) is not None:
             return f"the return to step {core.step_max:,}, the last one that was audited"
+        if core.step_max is not None:
+            return f"the return to step {core.step_max:,}, to repeat an interrupted audit"
         return "a second member or the owner to decide an accusation" if core.accusations else None
 
     @property
@@ -72,6 +76,17 @@ class AuditReport:
                     _OBSTACLES[audit.obstacle] if audit.obstacle else "the last audit did not end"
                 )
                 yield f"stage {stage} is not audited{since}: {reason}"
+        if skipped := self._skipped_steps:
+            yield unchecked_notice(skipped)
+
+    @property
+    def _skipped_steps(self) -> tuple[Steps, ...]:
+        """The unchecked steps that the stages' audits have passed by, and that no host can make up."""
+        core = self.core
+        audited_step = min(each.step for each in core.stages)
+        view = core.situation.record.view
+        earlier = (work for work in core.account.unchecked if work.first <= audited_step)
+        return steps_of(w for w in earlier if core.is_settled or (w.host and w.host not in view))
 
     def status(self, outcomes: Mapping[Outcome, int]) -> dict[str, Any]:
         """Return the keys for the mode's status section."""
@@ -82,6 +97,7 @@ class AuditReport:
             "audits": {
                 "halted": core.halts,
                 "stages": list(map(self._stage_row, range(len(core.stages)))),
+                "unchecked_steps": list(map(list, steps_of(core.account.unchecked))),
                 "accusations": [
                     _subject_row(each.finding) | {"accuser": str(each.peer)}
                     for each in core.accusations

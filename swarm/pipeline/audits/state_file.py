@@ -7,10 +7,9 @@ from pathlib import Path
 from typing import Final
 
 from murmura.protocols.ids import RunID
-from murmura.protocols.pipeline.audits.disputes import AuditState, Disputes
+from murmura.protocols.pipeline.audits.disputes import AuditState
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
-from murmura.swarm.pipeline.recovery.journal import stored_record
 from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
 
 log = logging.getLogger(__name__)
@@ -31,16 +30,3 @@ def read_state(folder: Path, run: RunSpec) -> AuditState:
     except (FileRefusedError, SchemaError) as error:
         log.warning("stored audits ignored: path=%s reason=%s", folder / AUDITS_FILE, error)
     return AuditState()
-
-
-def disputed_after(folder: Path, run: RunSpec) -> int | None:
-    """Return the step after which the stored models have an accused host's work, or None. Blocks."""
-    disputes = Disputes(read_state(folder, run))
-    if not (disputes.statements or disputes.suspensions):
-        return None
-    if (record := stored_record(folder)) is None:
-        return None
-    steps = [each.finding.audited_step for each in disputes.open(record)]
-    if (confirmed := disputes.step_max(record)) is not None:
-        steps.append(confirmed)
-    return min(steps, default=None)

@@ -7,10 +7,20 @@ from collections import Counter
 
 import trio
 
+from murmura.protocols.pipeline.audits.account import Account
+from murmura.protocols.pipeline.audits.core import step_to_return_to
 from murmura.protocols.pipeline.audits.disputes import AuditState, Disputes
 from murmura.protocols.pipeline.audits.messages import Outcome
+from murmura.protocols.pipeline.evidence import Evidence
+from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.mode import RunContext
+from murmura.swarm.pipeline.audits.account_file import (
+    caught_up,
+    first_account,
+    read_account,
+    write_account,
+)
 from murmura.swarm.pipeline.audits.state_file import read_state, write_state
 
 log = logging.getLogger(__name__)
@@ -21,18 +31,23 @@ class AuditStore:
         self.state = AuditState()
         self.outcomes: Counter[Outcome] = Counter()
         """Of this process's own audits."""
+        self.account = first_account(context.run)
+        self.has_stored_end = False
+        """The run is settled, and the disk has that account or has refused it."""
         self._context = context
-
-        self._saved: AuditState | None = None
+        self._is_audited = pipeline_of(context.run).audits
+        self._needs_reading = self._is_audited and not context.options.begin_anew
+        self._saved: tuple[AuditState, Account] | None = None
+        self._on_disk = trio.Lock()
 
     async def load(self) -> None:
-        """Read the file, once."""
-        context = self._context
-        if self._saved is None and not context.options.begin_anew:
-            self.state = await trio.to_thread.run_sync(read_state, context.folder, context.run)
-            self._saved = self.state
+        """Read the files, once."""
+        async with self._on_disk:
+            if self._needs_reading:
+                self.state, self.account = await trio.to_thread.run_sync(self._read)
+                self._needs_reading = False
 
-    def update(self, state: AuditState) -> None:
+    def update(self, state: AuditState, account: Account) -> None:
         for each in state.suspensions:
             if each not in self.state.suspensions:
                 log.warning(
@@ -42,22 +57,37 @@ class AuditStore:
                     each.audited_step,
                 )
         self.state = state
+        self.account = account
 
     async def save(self) -> None:
         """Write any change. After a failure, the next call tries again."""
-        if (state := self.state) != self._saved:
-            try:
-                await trio.to_thread.run_sync(
-                    write_state, self._context.folder, self._context.run, state
-                )
-                self._saved = state
-            except OSError as error:  # the checkpoints report a full disk
-                log.debug("audits not stored: %s", error)
+        async with self._on_disk:
+            state, account = self.state, self.account
+            if self._is_audited and (state, account) != self._saved:
+                try:
+                    await trio.to_thread.run_sync(self._write, state, account)
+                    self._saved = state, account
+                except OSError as error:  # the checkpoints report a full disk
+                    log.debug("audits not stored: %s", error)
+            self.has_stored_end = account.settled
+
+    def evidence(self, newest: Record | None) -> Evidence:
+        return Evidence(newest, self.state, self.account if self._is_audited else None)
 
     def step_max(self, record: Record) -> int | None:
-        """See `Disputes`."""
-        return Disputes(self.state).step_max(record)
+        return step_to_return_to(record, Disputes(self.state), self.account)
 
     def has_undone(self, step: int) -> bool:
-        """Return whether a return to this step is due to a faulty host."""
-        return any(each.audited_step == step for each in self.state.suspensions)
+        """Return whether a return to this step is due to an audit."""
+        is_repeat = self.account.repeat is not None and self.account.repeat.back_to == step
+        return is_repeat or any(each.audited_step == step for each in self.state.suspensions)
+
+    def _read(self) -> tuple[AuditState, Account]:
+        folder, run = self._context.folder, self._context.run
+        return read_state(folder, run), caught_up(read_account(folder, run), folder)
+
+    def _write(self, state: AuditState, account: Account) -> None:
+        folder, run = self._context.folder, self._context.run
+        write_account(folder, run, account)
+        if self._saved is None or state != self._saved[0]:
+            write_state(folder, run, state)

@@ -350,7 +350,7 @@ class Copying:
         record = core.holdings.situation.record
         if core.must_return and core.holdings.situation.step_max is not None:
             log.warning(
-                "undoing a faulty host's work: going back from step %d to step %d",
+                "an audit undoes steps: going back from step %d to step %d",
                 record.step,
                 core.waiting.step,
             )

@@ -12,12 +12,11 @@ from torch import Tensor
 
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.pipeline.view import leads_to
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation
 from murmura.swarm.pipeline.copies.compact import expand, is_state_of
-from murmura.swarm.pipeline.recovery.journal import stored_record
 from murmura.swarm.pipeline.stage.parts import part_name
+from murmura.swarm.pipeline.stored_evidence import judged
 from murmura.swarm.state.best_files import BestPart, scan_best
 from murmura.swarm.state.checkpoint import FOLDER, Checkpoint, CheckpointRefusedError
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint
@@ -25,6 +24,7 @@ from murmura.swarm.state.copy_files import is_compact
 from murmura.swarm.state.inventory import inventory_of
 from murmura.swarm.state.portable import is_usable, portable_specs, portable_state
 from murmura.swarm.state.snapshot import expected_specs
+from murmura.swarm.state.whole_models import whole_models
 
 log = logging.getLogger(__name__)
 
@@ -47,10 +47,12 @@ def model_state(
 ) -> tuple[int, list[dict[str, Tensor]]] | None:
     """Like `stored_model_state`, among these checkpoints and copies."""
     stages = range(pipeline_of(run).stages)
-    for step in complete_steps(found, len(stages)):
-        states = [state for s in stages if (state := _first_intact(run, found, s, step))]
+    for model in whole_models(found, list(map(part_name, stages))):
+        states = [
+            state for s in stages if (state := _first_intact(run, model.files, s, model.step))
+        ]
         if len(states) == len(stages):
-            return step, states
+            return model.step, states
     return None
 
 
@@ -98,19 +100,8 @@ def stored_best_stage(
 
 
 def stored_stages(folder: Path, run: RunSpec) -> list[Checkpoint]:
-    """List the checkpoints and copies that no rollback has superseded, the exact ones first."""
-    found = inventory_of(folder, run).states
-    if (record := stored_record(folder)) is not None:
-        return [c for c in found if leads_to(record, *c.manifest.order)]
-    return found
-
-
-def complete_steps(found: Iterable[Checkpoint], stages: int) -> list[int]:
-    """Return the steps of which all stages are present, newest first."""
-    parts: dict[tuple[int, int], set[str]] = {}
-    for checkpoint in found:
-        parts.setdefault(checkpoint.manifest.order, set()).add(checkpoint.manifest.part)
-    return [order[1] for order in sorted(parts, reverse=True) if len(parts[order]) == stages]
+    """List the checkpoints and copies that are not undone, the exact ones first."""
+    return judged(inventory_of(folder, run)).states
 
 
 def as_state(run: RunSpec, checkpoint: Checkpoint, tensors: dict[str, Tensor]) -> dict[str, Tensor]:

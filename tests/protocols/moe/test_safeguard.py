@@ -166,3 +166,9 @@ def test_a_restarted_host_lets_its_keepers_reconnect_before_it_resumes(reconnect
         if any(isinstance(effect, FindSnapshots) for effect in core.handle(Tick(now_s))):
             break
     assert now_s == asks_s
+
+
+def test_a_failover_adopts_a_backup_in_isolation_but_reinitializes_nothing():
+    assert decision(core_of(others=(), failover_s=700), (ME, BACKUP)) is None
+    assert decision(core_of(others=(), failover_s=300), (ME, BACKUP)).offer == BACKUP
+    assert decision(core_of(others=(), failover_s=300)) is None

@@ -594,3 +594,17 @@ def test_a_reduction_lasts_while_it_makes_progress(rate: int, removed_s: int) ->
         driver.pass_time(1.0)
     assert slow not in record.view
     assert driver.now_s == removed_s
+
+
+def test_a_leader_notices_the_loss_of_its_majority_while_it_proposes() -> None:
+    driver = Driver(3)
+    first, second, _ = driver.ids
+    for now_s in range(1, 30):
+        if driver.lead.phase is not Phase.PROPOSING:
+            driver.detector.heard(now_s, second)
+        driver.lead.tick(now_s)
+    assert driver.lead.phase is Phase.PROPOSING
+    assert driver.lead.heard_too_few
+    driver.detector.heard(30, first)
+    driver.lead.tick(30)
+    assert not driver.lead.heard_too_few

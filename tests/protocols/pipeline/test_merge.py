@@ -307,3 +307,20 @@ def test_a_peer_is_told_by_its_identity_not_by_what_it_says() -> None:
         if GiveWay(theirs) in merge().told(0.0, ours, peer, theirs, majority=True)
     ]
     assert followed == [IDS[2], IDS[3]]
+
+
+@pytest.mark.parametrize(
+    ("hosts", "step", "is_allowed", "yields"),
+    [
+        ((2,), 110, True, True),
+        ((2,), 110, False, False),
+        ((2,), 120, True, False),
+        ((2, 3), 110, True, False),
+    ],
+)
+def test_a_failover_replaces_a_quorum_only_if_that_is_behind_and_lacks_a_stage(
+    hosts, step, is_allowed, yields
+):
+    merge = Merge(IDS[2], 1.0, 2, now_s=0.0, may_replace=lambda peer: is_allowed)
+    effects = merge.told(0.0, record(0, step, *hosts), IDS[0], left(120), majority=True)
+    assert (GiveWay(left(120)) in effects) == yields

@@ -52,6 +52,26 @@ def test_a_lasting_fault_is_undone_and_a_liar_evicts_nobody(seed):
     play_liar(seed)
 
 
+def play_until_settled(world):
+    while not all(world.cores[peer].is_settled for peer in world.record.view):
+        assert world.clock.now_s < 1000, "the run is stuck"
+        world.clock.run_until(world.clock.now_s + 1)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_restart_during_the_last_audit_lets_no_fault_through(seed):
+    world = AuditWorld(seed)
+    faulty = world.rng.choice(world.peers)
+    world.faulty[faulty] = STEPS - 1
+    while world.record.step < STEPS:
+        world.clock.run_until(world.clock.now_s + 1)
+    for peer in world.peers:
+        world.restart(peer)
+    play_until_settled(world)
+    assert faulty not in world.record.view
+
+
 def repeat_as_own(self, me, now_unix_s, record):
     return (each.finding for each in self.statements)
 

@@ -37,7 +37,8 @@ class AuditWorld:
         self._tick(0)
 
     def restart(self, peer):
-        self.cores[peer] = self._new_core(peer, self.cores[peer].state)
+        core = self.cores[peer]
+        self.cores[peer] = self._new_core(peer, core.state, core.account)
 
     def cast(self, sender, receiver, report):
         for _ in range(self.rng.choices((0, 1, 2), (self._loss, 1, self._loss))[0]):
@@ -55,10 +56,18 @@ class AuditWorld:
             copied_steps=range(STEPS),
         )
 
-    def _new_core(self, peer, stored):
+    def _new_core(self, peer, stored, account=None):
         nobody = ().__contains__
         situation = self._situation(peer)
-        return Audits(peer, self.settings, situation, stored, excludes=nobody, is_expelled=nobody)
+        return Audits(
+            peer,
+            self.settings,
+            situation,
+            stored,
+            excludes=nobody,
+            is_expelled=nobody,
+            account=account,
+        )
 
     def _feed(self, peer, event):
         core = self.cores[peer]

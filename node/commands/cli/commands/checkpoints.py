@@ -117,7 +117,7 @@ def list_command(*, name: str, folders: tuple[Path, ...], as_json: bool, node: C
         _row(run, checkpoint)
         for run in runs
         for checkpoint in sorted(
-            run.checkpoints + run.faulty, key=lambda c: -c.manifest.written_unix_s
+            run.checkpoints + run.undone, key=lambda c: -c.manifest.written_unix_s
         )
     ]
     best = [_row(run, c, part.validation) for run in runs for part, c in run.best.items()]
@@ -209,7 +209,7 @@ def verify_command(*, name: str, as_json: bool, node: ChosenNode) -> int:
     for run in _runs(node, name):
         bad += [_refused_row(item) for item in run.refused + run.best_refused]
         losses = {checkpoint: part.validation for part, checkpoint in run.best.items()}
-        for checkpoint in (*run.checkpoints, *run.faulty, *losses, *run.abandoned):
+        for checkpoint in (*run.checkpoints, *run.undone, *losses, *run.abandoned):
             try:
                 verify(checkpoint)
             except CheckpointRefusedError as error:
@@ -320,7 +320,7 @@ def _row(
 ) -> dict[str, Any]:
     """Describe a checkpoint. `measured` is the evaluation of exactly its parameters, if known."""
     manifest = checkpoint.manifest
-    is_superseded = checkpoint in run.faulty or _is_superseded(run, checkpoint)
+    is_superseded = checkpoint in run.undone
     # The history is that of the current lineage.
     is_current = not is_superseded and checkpoint not in run.abandoned
     validation = measured or (run.history.latest_at(manifest.version) if is_current else None)
@@ -341,15 +341,6 @@ def _row(
         "validation_step": validation.step if validation else None,
         "best": is_current and _is_best(run, checkpoint),
     }
-
-
-def _is_superseded(run: StoredRun, checkpoint: Checkpoint) -> bool:
-    """Return whether a pipeline has since gone back to this checkpoint's step, or further."""
-    if not (run.spec and info_of(run.spec.mode).stages(run.spec) and checkpoint in run.checkpoints):
-        return False
-    own = checkpoint.manifest
-    others = (other.manifest for other in run.checkpoints)
-    return any(other.epoch > own.epoch and other.version <= own.version for other in others)
 
 
 def _is_best(run: StoredRun, checkpoint: Checkpoint) -> bool:

@@ -1,0 +1,49 @@
+"""Judges the stored states of a pipeline. Imports neither trio nor torch, and all functions block."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from murmura.protocols.model_standing import ModelStanding
+from murmura.protocols.pipeline.evidence import Evidence
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.pipeline.audits.account_file import read_account
+from murmura.swarm.pipeline.audits.state_file import read_state
+from murmura.swarm.pipeline.recovery.journal import stored_record
+
+if TYPE_CHECKING:
+    from murmura.swarm.state.inventory import StoredRun
+
+
+def read_evidence(folder: Path, run: RunSpec) -> Evidence:
+    account = read_account(folder, run) if pipeline_of(run).audits else None
+    return Evidence(stored_record(folder), read_state(folder, run), account)
+
+
+def judged(stored: StoredRun, folders: Sequence[Path] = ()) -> StoredRun:
+    """Set the undone states aside.
+
+    Args:
+      folders: Further directories of the run. A suspended host's own may not record its suspension.
+    """
+    run = stored.spec
+    assert run is not None
+    own = read_evidence(stored.folder, run)
+    known = [own, *(read_evidence(folder, run) for folder in folders if folder != stored.folder)]
+
+    def faulty_after(term: int, step: int) -> int | None:
+        steps = (evidence.faulty_after(term, step) for evidence in known)
+        return min((step for step in steps if step is not None), default=None)
+
+    def judge(term: int, step: int) -> ModelStanding:
+        accusing = (each for each in known if each.faulty_after(term, step) is not None)
+        return next(accusing, own).standing(term, step)
+
+    if own.newest and (sound := faulty_after(own.newest.epoch, own.newest.step)) is not None:
+        best = {part: c for part, c in stored.best.items() if part.validation.step <= sound}
+        stored = replace(stored, best=best, history=stored.history.until(sound))
+    return stored.judged_by(judge)
