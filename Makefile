@@ -20,7 +20,7 @@ LIVE = $(shell ls -r tests/deploy/live/test_*.py)
 # Tests start hundreds of Python processes, each of which would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install setup demo docs reference lint test test-journeys test-install test-processes test-gpu test-deploy test-all soak format clean
+.PHONY: help install setup example demo docs reference lint test test-journeys test-install test-processes test-gpu test-deploy test-all soak format clean
 
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -50,6 +50,9 @@ $(STAMP): pyproject.toml constraints.txt
 	@# pip would compile on one core. Like pip, skip files that are not valid for this Python.
 	@$(BIN)/python -W ignore -m compileall -qq -j 0 $(VENV)/lib || true
 	@touch $@
+
+example: setup ## Teach examples/faq.csv to a small model, and save it as faq-tuned.
+	$(BIN)/murmura train examples/faq.csv --model HuggingFaceTB/SmolLM2-135M-Instruct
 
 demo: setup ## Train a model on six local nodes, and kill some during the run.
 	$(BIN)/murmura demo

@@ -25,6 +25,8 @@ COPY murmura ./murmura
 # The package links to these for `murmura help`.
 COPY docs ./docs
 COPY examples ./examples
+COPY CHANGELOG.md ./
+COPY deploy/README.md ./deploy/
 RUN pip install -c constraints.txt --no-deps .
 
 

@@ -6,6 +6,7 @@ from testkit.node.processes import REPOSITORY
 
 INVITE = "murmura1…"
 """How the pages abbreviate an invite."""
+_INSTALLING = ("python3 -m venv ~/", "pip install")
 
 
 def blocks(page, language, section=None):
@@ -24,7 +25,7 @@ def commands(page, section=None):
     is tested.
     """
     lines = "".join(blocks(page, "sh", section)).splitlines()
-    return [line.split(" #")[0].strip() for line in lines if not line.startswith("pip install")]
+    return [line.split(" #")[0].strip() for line in lines if not line.startswith(_INSTALLING)]
 
 
 def joining():

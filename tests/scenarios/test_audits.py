@@ -365,9 +365,9 @@ def test_the_steps_of_a_host_that_leaves_before_its_audit_stay_marked(successor)
         assert f"steps 3 to {last} has passed no audit" in str(other.progress.warnings)
         await other.kill()
         for node in owner, other:
-            facts = await exported(node)
-            assert facts["unchecked_steps"] == [[3, last]]
-            assert sum("has passed no audit" in text for text in facts["warnings"]) == 1
+            export = await node.murmura(f"export {node.files}/export --json")
+            assert json.loads(export.stdout)["unchecked_steps"] == [[3, last]]
+            assert export.stderr.count("has passed no audit") == 1
 
         (account,) = other.state_dir.glob(f"runs/*/{ACCOUNT_FILE}")
         account.unlink()

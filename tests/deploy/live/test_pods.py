@@ -172,9 +172,11 @@ def swarm(cluster, image, tmp_path_factory):
 
 def test_a_founder_and_two_joiners_train_and_export(swarm):
     swarm.train_together()
-    swarm.murmura(JOINERS[0], "export", "/tmp/model.safetensors")
+    swarm.murmura(JOINERS[0], "export", "/var/lib/murmura/model.safetensors")
     assert (
-        swarm.kubelet.running[JOINERS[0]].execute("test", "-s", "/tmp/model.safetensors").returncode
+        swarm.kubelet.running[JOINERS[0]]
+        .execute("test", "-s", "/var/lib/murmura/model.safetensors")
+        .returncode
         == 0
     )
 

@@ -52,6 +52,7 @@ def test_it_knows_the_commands_and_says_what_it_does_not_know(
     ("words", "page", "heading"),
     [
         ("stop and resume", "runs", "Stop and resume"),
+        ("kubernetes", "deployment", "Kubernetes"),
         ("validation", "datasets", "Validation loss"),
         ("bandwidth", "run-file", "Reduce bandwidth"),
         ("straggler", "run-file", "Stragglers and rebalancing"),
