@@ -277,8 +277,8 @@ class LoraSpec:
     """Adapter rank, which determines capacity and traffic per round."""
     alpha: Annotated[float, Range(1e-3, 1e6)]
     """Adapter output is scaled by `alpha / rank`."""
-    targets: Annotated[tuple[Annotated[str, Size(1, 100)], ...], Size(1, 100)]
-    """The layers to adapt, by the last component of their names, such as `q_proj` or `experts.down_proj`."""
+    targets: Annotated[tuple[Annotated[str, Size(1, 100)], ...], Size(1, 1024)]
+    """The layers to adapt, by the last components of their names, such as `q_proj` or `experts.down_proj`."""
 
     @property
     def expert_targets(self) -> tuple[str, ...]:

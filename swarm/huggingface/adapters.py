@@ -6,17 +6,19 @@ They are saved in `peft`'s format: `adapter_config.json` and `adapter_model.safe
 from __future__ import annotations
 
 import json
+import math
 import re
 import shutil
 import warnings
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 import torch
-from safetensors import SafetensorError
-from safetensors.torch import load_file, save_file
+from safetensors import SafetensorError, safe_open
+from safetensors.torch import load_file, save, save_file
 from torch import Tensor, nn
 
 from murmura.protocols.run.model import COMMIT, EXPERTS, LoraSpec, is_expert_target
@@ -26,6 +28,7 @@ from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface.base_model import resolve_base
 from murmura.swarm.huggingface.causal_lm import untie
 from murmura.swarm.huggingface.experts import separate_adapters
+from murmura.swarm.huggingface.foreign_adapters import check_copies, suffixes, targets_for
 from murmura.swarm.huggingface.frozen import FrozenWeight
 from murmura.swarm.huggingface.hub import name_of
 from murmura.swarm.model_files.composite import DECODER, composite_name, text_name
@@ -52,6 +55,8 @@ _SEED: Final = 0
 """Shared even by peers with their own seeds: differently initialized factors cannot be averaged."""
 _KEYS: Final = {"r": "rank", "lora_alpha": "alpha", "target_modules": "targets"}
 """`peft`'s names for the run's settings."""
+_SELECTING: Final = ("exclude_modules", "layers_pattern", "layers_to_transform")
+"""Further settings that choose the adapted layers."""
 _WITHOUT_EFFECT: Final = frozenset(
     (
         "auto_mapping",
@@ -252,11 +257,8 @@ class AdapterConfig(NamedTuple):
 def load_adapters(folder: Path) -> tuple[Path, LoraSpec, dict[str, Tensor]]:
     """Return the base model's directory and the adapters from `save_adapters` or `peft`. Raises DataError."""
     config = read_adapter_config(folder)
-    try:
-        tensors = load_file(folder / ADAPTER_WEIGHTS)
-    except (SafetensorError, OSError) as error:
-        raise DataError(f"the adapters in {folder} cannot be read: {error}") from error
     base = find_base(folder, config)
+    tensors = _matrices(folder, base)
     return (
         base,
         config.lora,
@@ -264,20 +266,42 @@ def load_adapters(folder: Path) -> tuple[Path, LoraSpec, dict[str, Tensor]]:
     )
 
 
+def adapters_content(folder: Path, config: AdapterConfig) -> bytes:
+    """Return the adapters' file, without copies of the base model's weights. Raises DataError."""
+    if all(map(_MATRIX.search, _stored_keys(folder))):
+        with _reading(folder) as path:
+            return path.read_bytes()
+    return save(_matrices(folder, find_base(folder, config)), {"format": "pt"})
+
+
 def read_adapter_config(folder: Path) -> AdapterConfig:
-    """Raises DataError unless the adapters are plain LoRA."""
+    """Raises DataError unless the adapters are plain or rank-stabilized LoRA."""
     config = _in_our_terms(read_json(folder / ADAPTER_CONFIG))
     revision = str(config.pop("revision")) if COMMIT.fullmatch(str(config.get("revision"))) else ""
-    if setting := _other_kind(config):
+    base = str(config.get("base_model_name_or_path") or "")
+    is_stabilized = config.pop("use_rslora", False)
+    selection = {key: config.pop(key, None) for key in _SELECTING}
+    keys = _stored_keys(folder)
+    setting = _other_kind(config)
+    if not _are_in_layers(keys, selection["layers_to_transform"]):
+        setting = "layers_to_transform"
+    if setting:
         raise DataError(
             f"the adapters in {folder} are of another kind than plain LoRA ({setting[:64]!a} in"
             f" {ADAPTER_CONFIG}): merge them with peft"
         )
+    is_narrowed = any(value not in (None, []) for value in selection.values())
+    if not (targets := [] if is_narrowed else _listed_targets(config.get("target_modules"), keys)):
+        place = resolve_base(folder, base, revision)
+        targets = targets_for(_modules(stored_names(keys, place)), place)
+    settings = {ours: config.get(theirs) for theirs, ours in _KEYS.items()}
     try:
-        lora = decode(LoraSpec, {ours: config.get(theirs) for theirs, ours in _KEYS.items()})
+        lora = decode(LoraSpec, settings | {"targets": targets})
     except SchemaError as error:
         raise DataError(f"the adapters in {folder} cannot be read: {error}") from error
-    return AdapterConfig(lora, str(config.get("base_model_name_or_path") or ""), revision)
+    if is_stabilized:  # rsLoRA (arXiv:2312.03732) divides alpha by the root of the rank
+        lora = replace(lora, alpha=lora.alpha * math.sqrt(lora.rank))
+    return AdapterConfig(lora, base, revision)
 
 
 def find_base(folder: Path, config: AdapterConfig) -> Path:
@@ -292,6 +316,54 @@ def stored_names(keys: Iterable[str], base: Path) -> dict[str, str]:
         # The encoders' adapters have no effect on text.
         return {own: key for name, key in names.items() if (own := text_name(name))}
     return names
+
+
+@contextmanager
+def _reading(folder: Path) -> Iterator[Path]:
+    try:
+        yield folder / ADAPTER_WEIGHTS
+    except (SafetensorError, OSError) as error:
+        raise DataError(f"the adapters in {folder} cannot be read: {error}") from error
+
+
+def _stored_keys(folder: Path) -> list[str]:
+    with _reading(folder) as path, safe_open(path, "pt") as file:
+        return list(file.keys())
+
+
+def _matrices(folder: Path, base: Path) -> dict[str, Tensor]:
+    with _reading(folder) as path:
+        tensors = load_file(path)
+    names = stored_names(tensors, base)
+    if copies := {name: tensors[key] for name, key in names.items() if not _MATRIX.search(key)}:
+        check_copies(copies, base)
+    return {key: tensor for key, tensor in tensors.items() if _MATRIX.search(key)}
+
+
+def _modules(names: Iterable[str]) -> set[str]:
+    return {name[: found.start()] for name in names if (found := _MATRIX.search(name))}
+
+
+def _listed_targets(listed: Any, keys: Collection[str]) -> list[Any]:
+    """Return the listed targets that have tensors; none if only the base model can tell them."""
+    if not isinstance(listed, list):
+        return []
+    matching = {suffix for module in _modules(keys) for suffix in suffixes(module)}
+    if "experts" in matching:  # the tensors of fused experts do not name their targets
+        return listed
+    is_composite = any(key.startswith(_PREFIX + DECODER) for key in keys)
+    has_encoders = any(text_name(key.removeprefix(_PREFIX)) is None for key in keys)
+    if is_composite and (has_encoders or "language_model" in str(listed)):
+        return []
+    return [name for name in listed if str(name) in matching]
+
+
+def _are_in_layers(keys: Iterable[str], layers: Any) -> bool:
+    """`peft` would ignore the tensors of other layers."""
+    if layers in (None, []):
+        return True
+    numbers = set(map(str, layers if isinstance(layers, list) else [layers]))
+    return all(found[1] in numbers for key in keys if (found := re.search(r"\.(\d+)\.", key)))
 
 
 def _in_our_terms(config: dict[str, Any]) -> dict[str, Any]:

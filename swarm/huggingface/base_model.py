@@ -19,7 +19,9 @@ from murmura.swarm.model_files.folder import (
     is_partial,
     is_weight_file,
     read_about,
+    read_json,
 )
+from murmura.swarm.model_files.formats import Format
 
 _HASH: Final = "base_weights_sha256"
 """It omits the small files, of which other programs download only some."""
@@ -74,6 +76,7 @@ def resolve_base(adapters: Path, named: str, revision: str) -> Path:
     places = [p for p in _places(adapters, named, revision, about) if p and os.path.isdir(p)]
     for place in places:
         if _HASH not in about or _weights_hash(place) == about[_HASH]:
+            _check_format(place)
             return place
     commit = (revision or recorded_revision(about)) if is_hub_name(named) else ""
     fetch = f"fetch it with `hf download {named} --revision {commit}`"
@@ -94,6 +97,18 @@ def resolve_base(adapters: Path, named: str, revision: str) -> Path:
         f" it (`hf download`), or write its path into {ADAPTER_CONFIG}, or use `murmura export PATH"
         " --merged`"
     )
+
+
+def _check_format(base: Path) -> None:
+    """QLoRA adapters from other programs often name a quantized copy of their model."""
+    config = base / "config.json"
+    settings = read_json(config) if config.is_file() else {}
+    try:
+        Format.of(settings, base)
+    except DataError as error:
+        raise DataError(
+            f"{error}. For adapters, name the 16-bit model in {ADAPTER_CONFIG}"
+        ) from error
 
 
 def _places(

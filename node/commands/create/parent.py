@@ -102,14 +102,18 @@ def _lasting(model: Path, choices: Choices) -> str:
 
 
 def _from_adapters(folder: Path, about: Mapping[str, Any], choices: Choices) -> Choices:
-    from murmura.swarm.huggingface.adapters import find_base, read_adapter_config  # loads torch
+    from murmura.swarm.huggingface.adapters import (
+        adapters_content,
+        find_base,
+        read_adapter_config,
+    )  # loads torch
 
     config = read_adapter_config(folder)
     _check_options(choices, config.lora.rank)
     # Each stage comes from the Hub, so this machine needs no copy of the base model.
     is_remote = choices.stages > 1 and is_hub_name(config.base)
     base = config.base if is_remote else _lasting(find_base(folder, config), choices)
-    content = (folder / ADAPTER_WEIGHTS).read_bytes()
+    content = adapters_content(folder, config)
     file = store_created({ADAPTER_WEIGHTS: content}, choices.state_dir) / ADAPTER_WEIGHTS
     parent = Parent(
         lineage=_lineage(folder, about),
