@@ -205,6 +205,8 @@ MOVED: Final = {
     "swarm.corpus": "swarm.data.corpus",
     "swarm.data.chats": "swarm.data.legacy.chats",
     "swarm.data.documents": "swarm.data.legacy.documents",
+    "swarm.data.examples.pair_tables": "swarm.data.tasks.pairs",
+    "swarm.data.examples.tasks": "swarm.data.tasks.guessing",
     "swarm.data.hub_errors": "swarm.hub.errors",
     "swarm.data.hub_repository": "swarm.hub.repository",
     "swarm.data.shard_readers": "swarm.data.shards.readers",

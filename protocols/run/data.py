@@ -182,14 +182,18 @@ class ChatsSpec(DocumentsSpec):
 
 
 _Column: TypeAlias = Annotated[str, Size(0, 256)]
+Labels: TypeAlias = Literal["", "one", "several"]
 SKIP_MAX: Final = 4096
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ColumnsSpec:
-    """`[data.columns]`: the columns that form a conversation, if their names are not recognized."""
+    """`[data.columns]`: the columns that form a conversation, if their names are not recognized.
 
-    ADDED: ClassVar[tuple[str, ...]] = ("choices", "rejected")
+    The columns of a table without a header are named "1", "2" and so on.
+    """
+
+    ADDED: ClassVar[tuple[str, ...]] = ("choices", "rejected", "labels")
 
     prompt: Annotated[tuple[_Column, ...], Size(0, 16)] = ()
     """Joined with blank lines to form the user's message."""
@@ -203,16 +207,22 @@ class ColumnsSpec:
     """The options that follow the prompt: one column with a list, or a column for each."""
     rejected: _Column = ""
     """The column with an answer that is worse than `answer`. Each row is then a preference pair."""
+    labels: Labels = ""
+    """Each answer is `one` label, or a list of `several` that is learned and scored whole."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SplitSpec:
     """`[data.split]`: a sequence's own hash decides its split, so adding data moves no sequence."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("by_prompt",)
+
     seed: Natural = 0
     """Seeds the assignment. `murmura new` picks one that holds out the requested fraction."""
     passage_bytes: Natural = 0
     """For byte models, the size of the pieces that are assigned to a split; at least the context."""
+    by_prompt: bool = False
+    """Conversations and pairs with the same prompt are in the same split."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -372,10 +382,16 @@ class LocalFiles:
     """A column of this member's tables to read as plain text."""
     columns: ColumnsSpec | None = field(default=None, compare=False)
 
+    @property
+    def labels(self) -> Labels:
+        return self.columns.labels if self.columns else ""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnDataSpec(LocalFiles, DataSettings):
     """Each member trains on its own examples, which are never sent to peers."""
+
+    LOCAL: ClassVar[tuple[str, ...]] = (*LocalFiles.LOCAL, "reader")
 
     is_text = True
     is_ordered = True
@@ -392,6 +408,8 @@ class OwnDataSpec(LocalFiles, DataSettings):
     """A typical sequence length, to show contributions in tokens; 0 takes the context."""
     chat: ChatFormat | None = None
     """Without it, conversations are skipped."""
+    reader: Annotated[int, Range(2, 3)] = field(default=3, compare=False)
+    """With 2, tables need a header and CSV's quotes. A node keeps that for files it has read so."""
 
     @property
     def row_files(self) -> LocalFiles:

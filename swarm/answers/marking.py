@@ -13,8 +13,8 @@ from murmura.swarm.answers.questions import Question
 from murmura.swarm.answers.results import marked_result
 from murmura.swarm.answers.subject import Reading, Subject
 from murmura.swarm.answers.words import words_of
+from murmura.swarm.data.tasks.kinds import are_classes
 
-_LABEL_CHARACTERS_MAX: Final = 64
 _SHORT_WORDS: Final = 5
 
 
@@ -25,9 +25,12 @@ class Mark:
 
 
 def kind_of(questions: Sequence[Question]) -> AnswerKind:
-    """Classify a skill by a sample of its rows."""
-    are_repeated = 2 * len({question.answer for question in questions}) <= len(questions)
-    if are_repeated and all(map(_may_be_label, questions)):
+    """Classify a skill by its stored task, or without one by a sample of its rows."""
+    if any(question.labels for question in questions):
+        return "labels"
+    is_plain = not any(question.alternatives for question in questions)
+    has_same_reasoning = 2 * len({question.answer for question in questions}) <= len(questions)
+    if is_plain and has_same_reasoning and are_classes([q.expected for q in questions]):
         return "labels"
     return "checkable" if 2 * sum(map(_is_checkable, questions)) > len(questions) else "free-form"
 
@@ -36,6 +39,8 @@ def marks_of(
     subject: Subject, questions: Sequence[Question], kind: AnswerKind, deadline_s: float
 ) -> list[Mark] | None:
     """Return None if an answer misses the deadline: counting the rest would favour short ones."""
+    if any(question.labels == "several" for question in questions):
+        kind = "checkable"  # the labels may come in another order
     readings = list(zip(questions, subject.read([q.row for q in questions]), strict=True))
     verdicts = {q.start: found for q, reading in readings if (found := _verdict(reading, kind))}
     unsettled = [question for question in questions if question.start not in verdicts]
@@ -61,10 +66,6 @@ def _judge(question: Question, reply: str, kind: AnswerKind) -> Verdict:
     if kind == "labels":
         return "right" if final_part(reply, question.prompt_text) == question.expected else "wrong"
     return question.judge(reply)
-
-
-def _may_be_label(question: Question) -> bool:
-    return len(question.expected) <= _LABEL_CHARACTERS_MAX and not question.alternatives
 
 
 def _is_checkable(question: Question) -> bool:

@@ -47,6 +47,14 @@ def judge(
     return min(verdicts, key=_BEST_FIRST.index)
 
 
+def judge_labels(expected: str, answer: str) -> Verdict:
+    """Require all labels and no other. Order counts only if one recurs, as tags of words do."""
+    wanted, given = ([label.strip() for label in text.split(",")] for text in (expected, answer))
+    is_set = len(set(wanted)) == len(wanted)
+    is_same = sorted(given) == sorted(wanted) if is_set else given == wanted
+    return "right" if is_same else "wrong"
+
+
 def is_right(expected: str, answer: str, prompt: str = "") -> bool:
     """Judge one pair of replies, which may include reasoning."""
     return judge([final_part(expected, prompt)], final_part(answer, prompt), prompt) == "right"

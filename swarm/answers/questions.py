@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from murmura.protocols.run.chat import ChatFormat
-from murmura.swarm.answers.matching import Verdict, final_part, judge
+from murmura.protocols.run.data import Labels
+from murmura.swarm.answers.matching import Verdict, final_part, judge, judge_labels
 from murmura.swarm.answers.words import Words, words_of
 from murmura.swarm.data.chat.render import last_question
 from murmura.swarm.data.corpus.order import permutation
@@ -48,6 +49,7 @@ class Question:
     """The short answers of the dataset."""
     answer: tuple[int, ...] = ()
     """The tokens of the dataset's answer, with its reasoning."""
+    labels: Labels = ""
 
     @property
     def expected_tokens(self) -> int:
@@ -61,6 +63,8 @@ class Question:
     def judge(self, reply: str) -> Verdict:
         """Judge a model's reply, which may include reasoning."""
         answer = final_part(reply, self.prompt_text)
+        if self.labels == "several":
+            return judge_labels(self.expected, answer)
         return judge((self.expected, *self.alternatives), answer, self.text, self.others)
 
     def accepts(self, answer: str) -> bool:
@@ -106,6 +110,7 @@ def questions_in(
                 alternatives=corpus.alternatives.get(int(sequence["key"]), ()),
                 others=others,
                 answer=tuple(answer),
+                labels=corpus.labels,
             )
 
 

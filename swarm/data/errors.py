@@ -33,6 +33,14 @@ class UnreadableError(Exception):
     """A file cannot be read as text. The message follows the file's name, as in `is damaged`."""
 
 
+class EncodingError(UnreadableError):
+    """A text file is in none of the encodings that were tried."""
+
+
+class ColumnsError(UnreadableError):
+    """A table lacks the columns of the task."""
+
+
 class ParserUnavailableError(UnreadableError):
     """This machine could not parse a file, which may well be intact."""
 

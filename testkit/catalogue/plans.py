@@ -79,7 +79,7 @@ class Job:
             validation_sequences=0 if self.teach == "facts" else min(1000, self.rows // 10),
             teach=self.teach,
             is_plain_text=not self.model,
-            repeats_answers=self.has_labels,
+            has_labels=self.has_labels,
             rehearsal=RehearsalSpec(context=128) if self.teach == "facts" else None,
         )
         model = self.spec_for(Choices(), data.context)

@@ -13,7 +13,7 @@ from murmura.node.commands.create.findings import Dataset
 from murmura.node.commands.create.hub import data_on_disk
 from murmura.node.commands.create.own_data import context_for_members, own_table
 from murmura.node.commands.create.rehearsal import rehearsal_for
-from murmura.node.commands.create.task import has_roles, with_task
+from murmura.node.commands.create.task import with_task
 from murmura.node.errors import ConfigError
 from murmura.protocols.notes import Say, Topic
 from murmura.protocols.run import ExamplesSpec
@@ -21,6 +21,7 @@ from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.data.corpus.summary import summary_of
 from murmura.swarm.data.corpus.survey import Limits, Survey, survey
 from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.tasks.kinds import TaskKind
 from murmura.swarm.hub.client import Meter
 from murmura.swarm.huggingface.stopping import answer_ends
 from murmura.swarm.model_files.folder import end_tokens
@@ -42,7 +43,7 @@ def survey_examples(
     pattern = Path(place).expanduser().absolute()
     limits = model.limits if model else Limits(conversation=0, text=choices.context or CONTEXT)
     has_weights = model is not None and model.has_weights
-    options = with_task(
+    options, kind = with_task(
         reading_options(str(pattern), choices), choices, say, has_weights=has_weights
     )
     report = Report()
@@ -53,7 +54,7 @@ def survey_examples(
             limits,
             report,
             held_out=choices.validation,
-            chat_template=choices.chat_template and has_roles(options),
+            chat_template=choices.chat_template and kind is not TaskKind.CONTINUATIONS,
             teach=choices.teach or (None if has_weights and not choices.validation else "skill"),
         )
     except OSError as error:
@@ -113,5 +114,5 @@ def _dataset(found: Survey) -> Dataset:
         validation_sequences=windows if found.corpus.is_bytes else len(held_out),
         teach=found.teach,
         is_plain_text=found.data.chat is None,
-        repeats_answers=found.repeats_answers,
+        has_labels=bool(found.data.columns.labels),
     )

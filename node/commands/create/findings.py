@@ -23,8 +23,7 @@ class Dataset:
     validation_sequences: int
     teach: Goal = "skill"
     is_plain_text: bool = True
-    repeats_answers: bool = False
-    """As the labels of a classification do."""
+    has_labels: bool = False
     has_new_stop_token: bool = False
     """Answers end with a token at which the model does not yet stop."""
     rehearsal: RehearsalSpec | None = None

@@ -119,7 +119,7 @@ def _usual_passes(found: Findings) -> int:
 
 
 def _has_free_answers(data: Dataset) -> bool:
-    return data.teach == "skill" and not (data.is_plain_text or data.repeats_answers)
+    return data.teach == "skill" and not (data.is_plain_text or data.has_labels)
 
 
 def _rereads_answers(data: Dataset, samples: float) -> bool:

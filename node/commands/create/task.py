@@ -1,8 +1,9 @@
-"""Settle which columns of a table a new run learns from."""
+"""Settle which columns of a table a new run learns from, asking the user if there is doubt."""
 
 from __future__ import annotations
 
 import shlex
+from collections.abc import Sequence
 from dataclasses import replace
 
 from murmura.node.commands.create.choices import Choices
@@ -12,64 +13,99 @@ from murmura.protocols.notes import Say, Topic
 from murmura.protocols.run import ExamplesSpec
 from murmura.protocols.run.data import ColumnsSpec
 from murmura.protocols.shown import shown
-from murmura.swarm.data.examples.layout import Layout, Layouts
-from murmura.swarm.data.examples.pair_tables import are_continuations
-from murmura.swarm.data.examples.reading import sample_rows
-from murmura.swarm.data.examples.tasks import guess_task
+from murmura.swarm.data.examples.headers import column_numbers
+from murmura.swarm.data.examples.layout import Layouts
+from murmura.swarm.data.examples.report import listed
+from murmura.swarm.data.examples.row import text_of
+from murmura.swarm.data.tasks.guessing import Task, guess_task
+from murmura.swarm.data.tasks.kinds import TaskKind, task_kind
+from murmura.swarm.data.tasks.sample import Sample
+from murmura.swarm.data.tasks.settling import combined, header_of, sampled, task_with
 
 
-def with_task(data: ExamplesSpec, choices: Choices, say: Say, *, has_weights: bool) -> ExamplesSpec:
+def with_task(
+    data: ExamplesSpec, choices: Choices, say: Say, *, has_weights: bool
+) -> tuple[ExamplesSpec, TaskKind]:
     """Name the columns of the task that a table describes. Raises ConfigError."""
-    rows = [] if data.column else sample_rows(data)
-    if pair := preference_columns(rows, data.columns, choices, say, has_weights=has_weights):
-        return replace(data, columns=pair)
-    if data.columns.messages or (task := guess_task(rows)) is None:
-        return data
-    named = data.columns
-    if named.prompt or named.answer:
-        is_same = (named.prompt, named.answer) == (task.columns.prompt, task.columns.answer)
-        return (
-            replace(data, columns=replace(named, choices=task.columns.choices)) if is_same else data
-        )
-    columns = replace(task.columns, system=named.system)
-    what = shown(f"write {columns.answer!r} from {' and '.join(map(repr, columns.prompt))}")
-    question = f"Should the model learn to {what}?"
-    is_wanted = has_weights and (task.is_certain or choices.confirm(question))
-    if is_wanted:
-        return replace(data, columns=columns)
-    if has_weights and is_wanted is False:
-        return data
+    data, sample = sampled(data)
+    rows = sample.rows
+    pair = preference_columns(rows, data.columns, choices, say, has_weights=has_weights)
+    named = pair or data.columns
+    if pair and not (pair.prompt or data.columns.rejected):
+        task = guess_task(rows, pair)
+    else:
+        task = task_with(rows, named)
+    if not (has_weights or named.answer):
+        task = Task(proposed=task.certain or task.proposed)
+    columns = combined(named, task.certain)
+    if task.proposed:
+        proposed = combined(named, task.proposed)
+        question = f"Should the model learn to {_purpose(proposed, sample)}?"
+        is_wanted = choices.confirm(question) if has_weights else None
+        if is_wanted:
+            columns = proposed
+        elif is_wanted is None:
+            doubt = _doubt(columns, proposed, task.unused, sample, has_weights=has_weights)
+            say(Topic.COLUMNS.warning(doubt))
+    kind = task_kind(rows, columns)
+    return replace(data, columns=replace(columns, labels=kind.labels)), kind
+
+
+def _doubt(
+    kept: ColumnsSpec,
+    proposed: ColumnsSpec,
+    unused: Sequence[str],
+    sample: Sample,
+    *,
+    has_weights: bool,
+) -> str:
+    """Return the warning. Raises ConfigError if the table cannot be read without an answer."""
+    header = header_of(sample.rows)
     command = "murmura new PATH" if has_weights else "murmura new PATH --model MODEL"
-    advice = f"to {what}, use `{command} {_options(columns.prompt, columns.answer)}`"
-    if (usual := Layouts("", ColumnsSpec()).of_header(tuple(rows[0]))) is None:
+    advice = f"to {_purpose(proposed, sample)}, use `{command} {_options(proposed, header)}`"
+    usual = Layouts("", kept).of_header(header)
+    if sample.encoding_problem and usual is None:
+        raise ConfigError(shown(sample.encoding_problem), f"also name its columns: {advice}")
+    if kept.prompt or kept.rejected:
+        confirming = _options(kept, header)
+    elif usual and usual.text:
+        confirming = f"--column={_word(usual.text, header)}"
+    elif usual and usual.answer:
+        confirming = _options(ColumnsSpec(answer=usual.answer), header)
+    elif sample.may_be_documents:
+        return f"the text looks like a table, but is read as a document: {advice}"
+    else:
+        lacks = "header" if header == column_numbers(len(header)) else "column 'text'"
         raise ConfigError(
-            f"the table has no column 'text', and its task is unclear: {advice}",
-            "or select plain text with `murmura new PATH --column NAME`",
+            f"the table has no {lacks}, and its task is unclear: {advice}",
+            f"or select plain text with `murmura new PATH --column NAME`; it has {listed(header)}",
         )
-    say(
-        Topic.COLUMNS.warning(
-            f"the run may miss this table's task: {advice}. {_confirmation(usual)}"
-        )
+    cause = f", because it does not use {listed(list(map(repr, unused)))}" if unused else ""
+    return (
+        f"the run may miss this table's task{cause}: {advice}."
+        f" If it is right as it is, `murmura new PATH {confirming}` confirms that"
     )
-    return data
 
 
-def has_roles(data: ExamplesSpec) -> bool:
-    """Tell whether the rows suit a chat template. Pairs of plain texts do not."""
-    return not (data.columns.rejected and are_continuations(sample_rows(data), data.columns))
+def _purpose(columns: ColumnsSpec, sample: Sample) -> str:
+    def described(name: str) -> str:
+        if not name.isdecimal():
+            return repr(name)
+        return f"column {name} (such as {text_of(sample.rows[0].get(name))[:30]!r})"
+
+    prompt = " and ".join(map(described, columns.prompt))
+    # Backquotes mark the commands in a message.
+    return shown(f"write {described(columns.answer)} from {prompt}").replace("`", "'")
 
 
-def _confirmation(usual: Layout) -> str:
-    kept = (
-        f"--column={_word(usual.text)}" if usual.text else f"--answer-column={_word(usual.answer)}"
-    )
-    return f"If it is right as it is, `murmura new PATH {kept}` confirms that"
+def _options(columns: ColumnsSpec, header: Sequence[str]) -> str:
+    roles = [("prompt", name) for name in columns.prompt]
+    roles += [("answer", columns.answer), ("rejected", columns.rejected)]
+    return " ".join(f"--{role}-column={_word(name, header)}" for role, name in roles if name)
 
 
-def _options(prompt: tuple[str, ...], answer: str) -> str:
-    words = [f"--prompt-column={_word(name)}" for name in prompt]
-    return " ".join([*words, f"--answer-column={_word(answer)}"])
-
-
-def _word(column: str) -> str:
+def _word(column: str, header: Sequence[str]) -> str:
+    """A name that cannot be printed as it is gives way to its number."""
+    if column in header and (shown(column) != column or "`" in column):
+        return str(header.index(column) + 1)
     return shlex.quote(shown(column))

@@ -256,7 +256,7 @@ def _report(
                 **_loss(tuned, ""),
                 **_loss(untuned, "_before"),
             }
-    return report | {"labels": label_scores(report["rows"])}
+    return report | {"labels": label_scores(report["rows"], has_labels=bool(rows.corpus.labels))}
 
 
 def _judged(

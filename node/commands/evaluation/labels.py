@@ -6,14 +6,15 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-_LABEL_CHARACTERS_MAX: Final = 64
+from murmura.swarm.data.tasks.kinds import are_classes
+
 _CONFUSIONS_MAX: Final = 5
 
 
-def label_scores(rows: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+def label_scores(rows: Sequence[Mapping[str, Any]], *, has_labels: bool = False) -> dict[str, Any]:
     """Return each split's majority class and commonest confusions; nothing unless rows share labels."""
-    labels = {row["expected"] for row in rows}
-    if not 1 < len(labels) <= len(rows) / 2 or max(map(len, labels)) > _LABEL_CHARACTERS_MAX:
+    labels = [row["expected"] for row in rows]
+    if len(set(labels)) < 2 or not (has_labels or are_classes(labels)):
         return {}
     splits = dict.fromkeys(row["split"] for row in rows)
     return {split: _score([row for row in rows if row["split"] == split]) for split in splits}

@@ -19,8 +19,8 @@ from murmura.swarm.data.corpus.origins import Origins
 from murmura.swarm.data.corpus.own import tokenize_files
 from murmura.swarm.data.corpus.split import Corpus, Sequences, split_store
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.examples.reading import with_certain_task, with_pairs
 from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.tasks.settling import with_certain_task, with_pairs
 from murmura.swarm.kinds.opening import open_rows
 
 _NEW_HINT: Final = re.compile(r"`murmura new \S+ (--(?!context)[^`>]*?)(?: > run\.toml)?`")
@@ -116,6 +116,7 @@ def _read(
         raise DataError(f"this model can read none of the rows: {'. '.join(report.omissions())}")
     context = how.conversation_tokens if False in kinds else how.text_tokens
     corpus = split_store(store, start=how.encoder.start, context=context, held_out=0.0, seed=0)
+    corpus = replace(corpus, labels=files.labels)
     for line in report.omissions():
         say(line)
     if trained is None:

@@ -17,6 +17,7 @@ from murmura.protocols.run import OwnDataSpec, RunSpec
 from murmura.protocols.run.data import ColumnsSpec, LocalFiles
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.examples.readers import Reader
 from murmura.swarm.data.places import files_of, ordered, taken_literally
 
 _FILE: Final = "own-files.json"
@@ -50,33 +51,38 @@ def with_own_files(run: RunSpec, config: NodeConfig, folder: Path) -> RunSpec:
         return run
     data = run.data.require(OwnDataSpec)
     place = str(Path(place).expanduser().absolute())
-    stored = _stored(folder)
+    stored, reader = _stored(folder)
+    is_new = stored.pattern != place
+    if is_new:
+        reader = data.reader
+    has_columns = files is not None and bool(files.column or files.columns != ColumnsSpec())
     has_run_file = bool(config.run) and Path(config.run).name != KEPT_RUN
-    if files is None and not has_run_file and stored.pattern == place:
+    if files is None and not (has_run_file or is_new):
         files = stored
     files = LocalFiles(**_keys(files or data) | {"pattern": place})
-    if (
-        stored.pattern != place and not has_run_file and data.chat and not run.teaches_preferences
-    ):  # new data
-        from murmura.swarm.data.examples.reading import with_certain_task
+    needs_task = (is_new and not has_run_file) or (has_columns and reader > Reader.DIALECTS)
+    if needs_task and data.chat and not run.teaches_preferences:
+        from murmura.swarm.data.tasks.settling import with_certain_task
 
         files = with_certain_task(files)
-    elif stored.pattern == place and not files.column and files.columns == ColumnsSpec():
+    elif not is_new and not files.column and files.columns == ColumnsSpec():
         files = replace(files, columns=stored.columns)
-    write_atomically(folder / _FILE, json.dumps(encode(files)).encode())
+    write_atomically(folder / _FILE, json.dumps(encode(files) | {"reader": reader}).encode())
     with suppress(NodeError):  # a full disk must not keep the node from starting
         write_atomically(folder / _NAMES, json.dumps({place: _names(place)}).encode())
-    return replace(run, data=replace(data, **_keys(files)))
+    return replace(run, data=replace(data, reader=reader, **_keys(files)))
 
 
 def with_stored_files(run: RunSpec, folder: Path) -> RunSpec:
     """Return the run with the files of the node's last start."""
-    return replace(run, data=replace(run.data.require(OwnDataSpec), **_keys(_stored(folder))))
+    files, reader = _stored(folder)
+    return replace(run, data=replace(run.data.require(OwnDataSpec), reader=reader, **_keys(files)))
 
 
 def stored_place(folder: Path) -> str:
     """Return the path of the data that this member last brought to a run, or an empty string."""
-    return _stored(folder).pattern
+    files, _ = _stored(folder)
+    return files.pattern
 
 
 def added_files(folder: Path, place: str) -> list[str]:
@@ -99,8 +105,11 @@ def _keys(files: LocalFiles) -> dict[str, Any]:
     return {key: getattr(files, key) for key in LocalFiles.LOCAL}
 
 
-def _stored(folder: Path) -> LocalFiles:
+def _stored(folder: Path) -> tuple[LocalFiles, int]:
+    """Return the files of the last start, and the version of their reader."""
     try:
-        return decode(LocalFiles, json.loads((folder / _FILE).read_bytes()))
-    except (OSError, SchemaError, ValueError):
-        return LocalFiles()
+        table = dict(json.loads((folder / _FILE).read_bytes()))
+        reader = Reader(table.pop("reader", Reader.DIALECTS))
+        return decode(LocalFiles, table), reader.value
+    except (OSError, SchemaError, TypeError, ValueError):
+        return LocalFiles(), Reader.SHAPES.value

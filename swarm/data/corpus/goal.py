@@ -11,7 +11,7 @@ from murmura.protocols.run.training import Goal
 from murmura.swarm.data.corpus.boilerplate import has_question, without_boilerplate
 from murmura.swarm.data.examples.example import Conversation, Record
 from murmura.swarm.data.examples.layout import key_of
-from murmura.swarm.data.examples.tasks import names_labels
+from murmura.swarm.data.tasks.kinds import ROWS_PER_ANSWER_MAX, SENTENCE_ENDS
 
 _ROWS_MAX: Final = 1000
 _KEPT_CHARACTERS: Final = 20_000
@@ -20,11 +20,6 @@ _QUESTION_LETTERS_MAX: Final = 400
 _WIDE_LETTERS: Final = 3
 """A Chinese, Japanese or Korean character says about as much as this many letters."""
 _SOLUTION: Final = re.compile(r"\\boxed\{|#### ?-?[\d.,]+$")
-_ROWS_PER_ANSWER_MAX: Final = 10
-"""More rows with the same answer are labels of a classification, not phrasings of a question."""
-_IDENTIFIER: Final = re.compile(r"\w+_\w+")
-_WORD: Final = re.compile(r"[^\W\d]{1,20}")
-_SENTENCE_ENDS: Final = (".", "!", "。", "।")
 _TASK: Final = re.compile(
     r"(?i)(please )?((re)?(write|phrase|arrange)|translate|summari[sz]e|paraphrase|classify|convert"
     r"|categori[sz]e|generate|compose|create|edit|correct|identify|calculate|sort|suggest|extract)\b"
@@ -41,12 +36,9 @@ class GoalGuess:
     Labels and instructions are skills, however few they are.
     """
 
-    def __init__(
-        self, prompt_columns: Sequence[str] = (), answer_columns: Sequence[str] = ()
-    ) -> None:
+    def __init__(self, prompt_columns: Sequence[str] = (), *, has_labels: bool = False) -> None:
         self._has_instruction_column = "instruction" in map(key_of, prompt_columns)
-        self._has_label_column = any(map(names_labels, answer_columns))
-        self._is_table = True
+        self._is_table = not has_labels
         self._rows: list[tuple[str, str]] = []
         self._answers: set[int] = set()
         self._first_answers: dict[int, int] = {}
@@ -69,13 +61,11 @@ class GoalGuess:
 
     @property
     def goal(self) -> Goal:
-        if not (
-            self._is_table and 0 < len(self._rows) <= _ROWS_PER_ANSWER_MAX * len(self._answers)
-        ):
+        if not (self._is_table and 0 < len(self._rows) <= ROWS_PER_ANSWER_MAX * len(self._answers)):
             return "skill"
         questions = without_boilerplate([prompt for prompt, _ in self._rows])
         instructions = sum(map(self._is_instruction, questions))
-        if self._has_labels(questions) or instructions >= _INSTRUCTION_SHARE * len(questions):
+        if instructions >= _INSTRUCTION_SHARE * len(questions):
             return "skill"
         facts = sum(
             _asks_for_fact(question, answer, is_instructed=question != prompt)
@@ -83,26 +73,10 @@ class GoalGuess:
         )
         return "facts" if 2 * facts >= len(self._rows) else "skill"
 
-    @property
-    def repeats_answers(self) -> bool:
-        """Whether a skill is to choose among known answers, to judge by its first rows."""
-        return self._has_label_column or len(self._rows) >= 2 * len(self._answers) > 0
-
-    def _has_labels(self, prompts: Sequence[str]) -> bool:
-        """Without a telling column name, labels are repeated identifiers, or words for statements."""
-        if self._has_label_column:
-            return True
-        labels = sum(
-            bool(_IDENTIFIER.fullmatch(answer))
-            or (bool(_WORD.fullmatch(answer)) and prompt.endswith(_SENTENCE_ENDS))
-            for prompt, (_, answer) in zip(prompts, self._rows, strict=True)
-        )
-        return len(prompts) >= 2 * len(self._answers) and 2 * labels > len(prompts)
-
     def _is_instruction(self, prompt: str) -> bool:
         """A FAQ may have a column `instruction` too, so the text must give an order."""
         first_line, _, material = prompt.partition("\n")
-        is_sentence = first_line.rstrip("\"' ").endswith(_SENTENCE_ENDS) or ": " in first_line
+        is_sentence = first_line.rstrip("\"' ").endswith(SENTENCE_ENDS) or ": " in first_line
         if has_question(first_line) or not (is_sentence or material):
             return False
         has_input = is_sentence and material and not has_question(material)

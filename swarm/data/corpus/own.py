@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from murmura.protocols.run.data import OwnDataSpec, SplitSpec
-from murmura.protocols.schema import Fraction, SchemaError, decode, encode
+from murmura.protocols.schema import Fraction, SchemaError, decode, encode_for_peers
 from murmura.swarm.data.corpus.checking import Checker
 from murmura.swarm.data.corpus.encoding import Encoder
 from murmura.swarm.data.corpus.origins import Origins
@@ -29,6 +29,7 @@ from murmura.swarm.data.corpus.split import (
 from murmura.swarm.data.corpus.store import Store, StoreWriter
 from murmura.swarm.data.errors import DATA_SETTING, DataError
 from murmura.swarm.data.examples.example import Conversation
+from murmura.swarm.data.examples.readers import Reader
 from murmura.swarm.data.examples.reading import read_records
 from murmura.swarm.data.examples.report import Report
 from murmura.swarm.state.files import replacing, write_all
@@ -73,7 +74,7 @@ def open_own(
         raise DataError(_for_member(". ".join([str(error), *omissions]))) from error
     except OSError as error:
         raise DataError(f"cannot prepare the data: {error.strerror or error}") from error
-    return replace(corpus, report=tuple(map(_for_member, report.lines())))
+    return replace(corpus, labels=data.labels, report=tuple(map(_for_member, report.lines())))
 
 
 def record_validation(corpus: Corpus, folder: Path) -> bool:
@@ -99,7 +100,8 @@ def tokenize_files(
     checker = Checker(encoder, data.chat, context, report)
     with tempfile.TemporaryFile(dir=folder) as file:
         writer = StoreWriter(file, origins)
-        for index, record in enumerate(read_records(data.pattern, data, report)):
+        records = read_records(data.pattern, data, report, Reader(data.reader))
+        for index, record in enumerate(records):
             if data.chat is None and isinstance(record.example, Conversation):
                 report.skip("a conversation, but this run takes only documents,", record.source)
             else:
@@ -126,7 +128,7 @@ def _split(
         raise DataError("there is too little data for both training and validation")
     if folder is not None:
         with replacing(folder / _SPLIT_FILE) as file:
-            write_all(file, json.dumps(encode(_StoredSplit(held_out, stable))).encode())
+            write_all(file, json.dumps(encode_for_peers(_StoredSplit(held_out, stable))).encode())
     return corpus
 
 

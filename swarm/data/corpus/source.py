@@ -5,13 +5,13 @@ from __future__ import annotations
 import hashlib
 from collections import deque
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
 from murmura.protocols.run import ExamplesSpec
 from murmura.swarm.data.errors import DATA_SETTING, OWN_DATA_HINT, DataError
 from murmura.swarm.data.examples.example import Conversation, Record
 from murmura.swarm.data.examples.prepared import line_of, read_prepared
+from murmura.swarm.data.examples.readers import Reader
 from murmura.swarm.data.examples.reading import read_records
 from murmura.swarm.data.examples.report import Report
 
@@ -27,14 +27,14 @@ def run_records(spec: ExamplesSpec, path: str = "") -> Iterator[Record]:
         with Path(place).open("rb") as file:
             yield from read_prepared(file)
     else:
-        yield from _verified(spec, place, earlier=_needs_earlier_reader(spec, place))
+        yield from _verified(spec, place, _reader_of(spec, place))
 
 
 def check_examples(spec: ExamplesSpec, path: str = "") -> None:
     """Raise DataError unless `run_records` would find the run's examples."""
     place = _place(spec, path)
     if not _is_prepared(Path(place), spec):
-        _needs_earlier_reader(spec, place)
+        _reader_of(spec, place)
 
 
 def _place(spec: ExamplesSpec, path: str) -> str:
@@ -43,22 +43,23 @@ def _place(spec: ExamplesSpec, path: str) -> str:
     return place
 
 
-def _needs_earlier_reader(spec: ExamplesSpec, place: str) -> bool:
+def _reader_of(spec: ExamplesSpec, place: str) -> Reader:
     """Find the version of the reader that gives the run's hash. Raises DataError if none does."""
-    try:
-        deque(_verified(spec, place, earlier=False), maxlen=0)
-    except DataError:
-        with suppress(DataError):
-            deque(_verified(spec, place, earlier=True), maxlen=0)
-            return True
-        raise
-    return False
+    errors = []
+    for reader in reversed(Reader):
+        try:
+            deque(_verified(spec, place, reader), maxlen=0)
+        except DataError as error:
+            errors.append(error)
+        else:
+            return reader
+    raise errors[0]
 
 
-def _verified(spec: ExamplesSpec, place: str, *, earlier: bool) -> Iterator[Record]:
+def _verified(spec: ExamplesSpec, place: str, reader: Reader) -> Iterator[Record]:
     digest = hashlib.sha256()
     report = Report()
-    for record in read_records(place, spec, report, earlier=earlier):
+    for record in read_records(place, spec, report, reader):
         digest.update(line_of(record))
         yield record
     if digest.hexdigest() != spec.sha256:

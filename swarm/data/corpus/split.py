@@ -11,8 +11,9 @@ from typing import Final, NamedTuple, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
-from murmura.protocols.run.data import SplitSpec
+from murmura.protocols.run.data import Labels, SplitSpec
 from murmura.swarm.data.corpus.order import permutation, sample_at
+from murmura.swarm.data.corpus.prompts import PromptGroups
 from murmura.swarm.data.corpus.samplers import ExampleSampler, WindowSampler
 from murmura.swarm.data.corpus.store import Alternatives, Entry, Store, key_of
 from murmura.swarm.data.errors import DataError
@@ -29,6 +30,8 @@ _PASSAGES_MIN: Final = 200
 _VALIDATION_MIN: Final = 8
 _VALIDATION_MAX: Final = 1000
 """Sequences to aim for, within a tenth of the data."""
+_PROMPTS_MIN: Final = 10
+"""With fewer prompts, as in many poems for one request, the answers are what is new."""
 _SEEDS_MAX: Final = 4096
 _HASHES_MAX: Final = 20_000_000
 """Bounds on the search for a split's seed."""
@@ -59,6 +62,7 @@ class Corpus:
     report: tuple[str, ...] = ()
     """For a member's own data: the files and rows that were used and skipped."""
     alternatives: Alternatives = field(default_factory=dict)
+    labels: Labels = ""
 
     @property
     def is_bytes(self) -> bool:
@@ -162,7 +166,8 @@ def split_store(
     validation = sequences[sequences["validation"]]
     if not len(training):
         raise DataError(f"no training example has anything to learn in its first {context} tokens")
-    validation = validation[~np.isin(validation["key"], training["key"])]
+    group_of = PromptGroups(store).of if stable and stable.by_prompt else np.asarray
+    validation = validation[~np.isin(group_of(validation["key"]), group_of(training["key"]))]
     given = bool(len(validation))
     if not given:
         keys, first, copies = np.unique(training["key"], return_index=True, return_counts=True)
@@ -171,7 +176,7 @@ def split_store(
             # The rarest come first, because all copies of a validation sequence are lost to training.
             chosen = order[np.argsort(copies[order], kind="stable")][: _wanted(len(keys), held_out)]
         else:
-            chosen = _held_out(keys, held_out, stable.seed)
+            chosen = _held_out(group_of(keys), held_out, stable.seed)
         validation = training[first[chosen]]
         training = training[~np.isin(training["key"], validation["key"])]
     validation = validation[permutation(len(validation), f"{seed}:validation")]
@@ -200,11 +205,22 @@ def choose_split(
     sequences = np.fromiter(_sequences(store, len(start), context, split), dtype=SEQUENCE_DTYPE)
     keys, copies = np.unique(sequences["key"][~sequences["validation"]], return_counts=True)
     wanted = _wanted(len(keys), held_out)
+    groups = keys
+    if held_out or sequences["validation"].any():
+        prompts = PromptGroups(store)
+        distinct = np.unique(sequences["key"])
+        if _PROMPTS_MIN <= len(np.unique(prompts.of(distinct))) < len(distinct):
+            split = replace(split, by_prompt=True)
+            groups = prompts.of(keys)
     scores = []
     for seed in range(min(_SEEDS_MAX, 1 + _HASHES_MAX // max(1, len(keys)))):
-        chosen = _held_out(keys, held_out, seed)
-        scores.append((abs(len(chosen) - wanted), int(copies[chosen].sum()) - len(chosen)))
-        if scores[-1] == (0, 0):
+        chosen = _held_out(groups, held_out, seed)
+        count = len(chosen)
+        # Whole groups rarely add up to the wanted size, and a score needs enough rows.
+        misses = (count == 0 < wanted) + (not wanted <= count <= 2 * wanted)
+        lost = int(copies[chosen].sum()) - count
+        scores.append((misses if split.by_prompt else 0, abs(count - wanted), lost))
+        if not any(scores[-1]):
             break
     return replace(split, seed=scores.index(min(scores)))
 
@@ -214,9 +230,10 @@ def _wanted(distinct: int, held_out: float) -> int:
 
 
 def _held_out(keys: NDArray[np.int64], share: float, seed: int) -> NDArray[np.intp]:
-    """Select among distinct keys by multiply-shift hashing. One is always left for training."""
+    """Select among keys by multiply-shift hashing. The last is left for training if no other is."""
     hashes = (keys * (key_of(f"{seed}:split".encode()) | 1)).view(np.uint64)
-    return np.flatnonzero(hashes < np.uint64(share * 2**64))[: len(keys) - 1]
+    is_chosen = hashes < np.uint64(share * 2**64)
+    return np.flatnonzero(keys != keys[-1:] if is_chosen.all() else is_chosen)
 
 
 def _passage_bytes(store: Store) -> int:

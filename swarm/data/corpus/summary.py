@@ -25,8 +25,9 @@ def summary_of(found: Survey) -> Iterator[Note]:
         )
     yield Topic.VALIDATION.detail(f"Validation: {_validation(found)}")
     if corpus.duplicates:
+        shared = "no prompt" if found.data.split and found.data.split.by_prompt else "none"
         yield Topic.OMISSIONS.summary(
-            f"Duplicates: {counted(corpus.duplicates, 'sequence')} left out, so that none is in both training and validation data"
+            f"Duplicates: {counted(corpus.duplicates, 'sequence')} left out, so that {shared} is in both training and validation data"
         )
     if found.ambiguous and found.teach == "facts":
         yield (

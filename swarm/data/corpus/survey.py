@@ -60,8 +60,7 @@ class Survey:
     """None for a model that reads bytes."""
     teach: Goal = "skill"
     ambiguous: frozenset[str] = frozenset()
-    repeats_answers: bool = False
-    """Both as in `GoalGuess`."""
+    """As in `GoalGuess`."""
 
 
 def survey(
@@ -100,7 +99,7 @@ def survey(
             encoder, data.chat, limits.conversation, report, partial(mismatch, tokenizer)
         )
         writer = StoreWriter(tokens)
-        guess = GoalGuess(report.columns_used_as("prompt"), report.columns_used_as("answer"))
+        guess = GoalGuess(report.columns_used_as("prompt"), has_labels=bool(data.columns.labels))
         for index, record in enumerate(spool):
             writer.add(record, checker.encode(index, record))
             guess.add(record)
@@ -127,9 +126,7 @@ def survey(
         skip=tuple(checker.skip),
         tokens_sha256=digest if model else "",
     )
-    return Survey(
-        data, context, corpus, tokenizer, teach, frozenset(guess.ambiguous), guess.repeats_answers
-    )
+    return Survey(data, context, corpus, tokenizer, teach, frozenset(guess.ambiguous))
 
 
 def _held_out_share(sequences: int, data: ExamplesSpec) -> float:

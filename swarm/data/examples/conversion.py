@@ -8,8 +8,9 @@ from dataclasses import replace
 from string import ascii_uppercase
 from typing import Any
 
+from murmura.swarm.data.examples.dialects import list_in
 from murmura.swarm.data.examples.example import Conversation, Example, Message
-from murmura.swarm.data.examples.layout import Layout, key_of
+from murmura.swarm.data.examples.layout import Layout
 from murmura.swarm.data.examples.messages import (
     NOT_TEXT,
     messages_in,
@@ -76,11 +77,10 @@ class Conversion:
         return list(passages_of([text_of(value)]))
 
     def _check_label(self) -> None:
-        """Apply a KTO label. Beside other column names than KTO's, a number is a class instead."""
+        """Apply a KTO label."""
         layout = self._layout
-        is_kto = key_of(layout.answer) == "completion" or key_of(layout.label) == "ktotag"
         is_boolean = text_of(self._cell(layout.label)).lower() in ("true", "false")
-        if (is_kto or is_boolean) and is_false(self._take(layout.label, "row filter")):
+        if (layout.is_kto or is_boolean) and is_false(self._take(layout.label, "row filter")):
             raise RowError("answer labelled as undesirable")
 
     def _turns(self) -> list[Message]:
@@ -163,7 +163,9 @@ class Conversion:
         layout = self._layout
         value = self._cell(layout.answer)
         choices = self._cell(layout.choices)
-        if type(value) is int and _is_strings(choices) and 0 <= value < len(choices):
+        if layout.joins_labels and (labels := labels_in(value)) is not None:
+            value = ", ".join(labels) or "none"
+        elif type(value) is int and _is_strings(choices) and 0 <= value < len(choices):
             self.notes.append("answer read as a zero-based index into the choices")
             value = choices[value]
         elif (answers := _alternatives(value)) is not None:
@@ -191,6 +193,14 @@ class Conversion:
         if messages[-len(turns) :] != turns:
             self.notes.append("system message moved to the start")
         return with_one_system(messages)
+
+
+def labels_in(cell: Any) -> list[str] | None:
+    """Return the items of a list of plain values, or None if the cell holds anything else."""
+    items = list_in(cell)
+    if not isinstance(items, list) or any(isinstance(item, list | dict) for item in items):
+        return None
+    return [label for item in items if (label := text_of(item).strip())]
 
 
 def _alternatives(value: Any) -> list[Any] | None:

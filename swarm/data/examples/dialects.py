@@ -23,7 +23,7 @@ def standardized(row: Row, layout: Layout) -> Row:
     """Return the row with its lists, messages and content parts in OpenAI's form."""
     cells = dict(row.cells)
     for column in filter(None, (layout.choices, layout.tools, layout.history)):
-        cells[column] = _list_in(cells[column])
+        cells[column] = list_in(cells[column])
     for column in {
         layout.messages,
         layout.history,
@@ -31,17 +31,17 @@ def standardized(row: Row, layout: Layout) -> Row:
         layout.answer,
         layout.rejected,
     } - {""}:
-        value = _list_in(cells[column])
+        value = list_in(cells[column])
         if isinstance(value, list) and any(map(is_message, value)):
             cells[column] = [_message(item) if is_message(item) else item for item in value]
         else:
             cells[column] = _joined(cells[column]) or cells[column]
     if layout.system:
-        cells[layout.system] = _joined(_list_in(cells[layout.system])) or cells[layout.system]
+        cells[layout.system] = _joined(list_in(cells[layout.system])) or cells[layout.system]
     return replace(row, cells=cells)
 
 
-def _list_in(cell: Any) -> Any:
+def list_in(cell: Any) -> Any:
     """Parse a list that is stored as text, which `Dataset.to_csv` writes without commas."""
     if not (isinstance(cell, str) and cell.lstrip().startswith("[")):
         return cell

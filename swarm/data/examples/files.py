@@ -7,6 +7,7 @@ import io
 import json
 import re
 import zlib
+from collections import Counter
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing, contextmanager
 from itertools import groupby
@@ -14,13 +15,22 @@ from pathlib import Path
 from typing import Final
 
 from murmura.swarm.data.encodings import decoding_problem, encodings_of, plain_blocks
-from murmura.swarm.data.errors import UnreadableError
+from murmura.swarm.data.errors import EncodingError, UnreadableError
 from murmura.swarm.data.examples.example import Passage
-from murmura.swarm.data.examples.grids import csv_rows, is_header, sheet_rows
+from murmura.swarm.data.examples.grids import csv_rows, sheet_rows, with_list_headers
 from murmura.swarm.data.examples.json_rows import json_rows
 from murmura.swarm.data.examples.layout import Layouts
 from murmura.swarm.data.examples.passages import passages_of
+from murmura.swarm.data.examples.readers import Reader
+from murmura.swarm.data.examples.report import LineUse
 from murmura.swarm.data.examples.row import Row, structured
+from murmura.swarm.data.examples.shapes import (
+    Shape,
+    assumed_shape,
+    starts_conversations,
+    table_shape,
+    text_shape,
+)
 from murmura.swarm.data.examples.splits import suffix_of
 from murmura.swarm.data.formats import HEAD_BYTES, LFS_POINTER, LFS_PROBLEM, format_of, opened
 from murmura.swarm.data.parser_process import Parser
@@ -30,9 +40,22 @@ _ESCAPED_BYTE: Final = re.compile("[\udc80-\udcff]")
 
 
 def read_file(
-    path: Path, parser: Parser, layouts: Layouts, encoding: str, *, earlier: bool = False
+    path: Path,
+    parser: Parser,
+    layouts: Layouts,
+    encoding: str,
+    *,
+    reader: Reader = Reader.SHAPES,
+    line_uses: Counter[LineUse] | None = None,
+    documents: bool = True,
 ) -> Generator[Row | Passage]:
-    """Yield the file's content; `earlier` is as for `read_records`. Raises UnreadableError."""
+    """Yield the file's content. Raises UnreadableError.
+
+    Args:
+      line_uses: counts the lines of delimited text.
+      documents: False yields nothing unless the file is a table.
+    """
+    is_raw = reader is Reader.FIRST
     try:
         with opened(path) as file:
             head = file.read(HEAD_BYTES)
@@ -45,23 +68,27 @@ def read_file(
             with closing(parser.pieces(path, "xlsx-rows")) as pieces:
                 for sheet, rows in groupby(map(json.loads, pieces), key=lambda row: row[0]):
                     texts = (
-                        (number, [raw if earlier else shown or raw for raw, shown in cells])
+                        (number, [raw if is_raw else shown or raw for raw, shown in cells])
                         for _, number, cells in rows
                     )
-                    yield from sheet_rows(sheet, texts, layouts)
-        elif form in READERS:
+                    yield from sheet_rows(sheet, texts, layouts, reader)
+        elif form not in READERS:
+            with _text(path, _encoding(path, encodings_of(head, encoding))) as stream:
+                if form == "plain":
+                    form = _sniffed(stream, layouts, reader, suffix_of(path.name))
+                if form in ("json", "jsonl"):
+                    found = json_rows(stream, layouts, reader)
+                    yield from (
+                        found if reader < Reader.SHAPES else with_list_headers(found, layouts)
+                    )
+                elif shape := _shape(stream, layouts, reader, form):
+                    uses = Counter() if line_uses is None else line_uses
+                    yield from csv_rows(stream, shape, uses, reader)
+                elif documents:
+                    yield from passages_of(plain_blocks(stream))
+        elif documents:
             with closing(parser.pieces(path, form, encoding=encoding)) as pieces:
                 yield from passages_of(_with_line_feeds(pieces))
-        else:
-            with _text(path, _encoding(path, encodings_of(head, encoding))) as stream:
-                if suffix_of(path.name) == ".txt" and form == "plain":
-                    form = _sniffed(stream, layouts)
-                if form == "plain":
-                    yield from passages_of(plain_blocks(stream))
-                elif form == "csv":
-                    yield from csv_rows(stream, layouts)
-                else:
-                    yield from json_rows(stream, layouts, transposes=not earlier)
     except (EOFError, zlib.error, gzip.BadGzipFile) as error:
         raise UnreadableError("is damaged or truncated") from error
     except OSError as error:
@@ -77,13 +104,32 @@ def _format(name: str, head: bytes) -> str:
     return suffix[1:] if suffix in (".parquet", ".xlsx") else format_of(name, head, lists=True)
 
 
-def _sniffed(stream: io.TextIOWrapper, layouts: Layouts) -> str:
-    """Recognize a table that was saved as .txt."""
+def _sniffed(stream: io.TextIOWrapper, layouts: Layouts, reader: Reader, suffix: str) -> str:
+    """Recognize a table by the first line of a text file."""
+    is_earlier = reader < Reader.SHAPES
+    if is_earlier and suffix != ".txt":
+        return "plain"
     line = stream.readline(HEAD_BYTES)
     stream.seek(0)
-    if isinstance(row := structured(line), dict) and layouts.of_row(row):
+    row = structured(line)
+    if isinstance(row, dict) and (layouts.of_row(row) or not layouts.is_required):
         return "jsonl"
-    return "csv" if is_header(line, layouts) else "plain"
+    has_header = starts_conversations(line, layouts if is_earlier else layouts.by_name)
+    return "csv" if has_header and suffix == ".txt" else "plain"
+
+
+def _shape(stream: io.TextIOWrapper, layouts: Layouts, reader: Reader, form: str) -> Shape | None:
+    """A text file is a table only if it has the columns that are wanted."""
+    if form == "csv":
+        shape = (assumed_shape if reader < Reader.SHAPES else table_shape)(stream, layouts)
+    else:
+        shape = None if reader < Reader.SHAPES else text_shape(stream, layouts)
+    if shape is None or not layouts.is_required or layouts.of_header(shape.all_names):
+        return shape
+    # Beside tables of the task, one that lacks its columns must not become plain text.
+    if form == "csv" or (layouts.named and shape.delimiter == "\t"):
+        raise layouts.mismatch(shape.names)
+    return None
 
 
 @contextmanager
@@ -104,7 +150,7 @@ def _encoding(path: Path, candidates: tuple[str, ...]) -> str:
         except UnicodeDecodeError as error:
             problems.append(error)
     where = f" (line {_first_invalid_line(path)})" if candidates[0].startswith("utf-8") else ""
-    raise UnreadableError(decoding_problem(problems[0], candidates) + where)
+    raise EncodingError(decoding_problem(problems[0], candidates) + where)
 
 
 def _first_invalid_line(path: Path) -> int:

@@ -6,15 +6,18 @@ from collections.abc import Iterator
 from typing import Any, TextIO
 
 from murmura.swarm.data.errors import UnreadableError
+from murmura.swarm.data.examples.headers import column_numbers
 from murmura.swarm.data.examples.json_scanner import Scanner
 from murmura.swarm.data.examples.layout import Layouts
 from murmura.swarm.data.examples.messages import is_message
+from murmura.swarm.data.examples.readers import Reader
 from murmura.swarm.data.examples.row import Row, items_of
 from murmura.swarm.data.examples.splits import split_named
 
 
-def json_rows(stream: TextIO, layouts: Layouts, *, transposes: bool = True) -> Iterator[Row]:
+def json_rows(stream: TextIO, layouts: Layouts, reader: Reader = Reader.DIALECTS) -> Iterator[Row]:
     """Yield the rows of a seekable stream. Raises UnreadableError."""
+    transposes = reader > Reader.FIRST
     scanner = Scanner(stream)
     problem = ""
     opening = scanner.peek()
@@ -31,11 +34,13 @@ def json_rows(stream: TextIO, layouts: Layouts, *, transposes: bool = True) -> I
         is_container = is_alone and _is_container(first, layouts)
     stream.seek(0)
     scanner = Scanner(stream)
-    if is_container:
-        yield from _list_rows(scanner) if opening == "[" else _wrapped_rows(scanner, problem)
+    if is_container and opening == "[":
+        yield from _list_rows(scanner, reader)
+    elif is_container:
+        yield from _wrapped_rows(scanner, reader, problem)
     while scanner.peek():
         position = f"line {scanner.line}"
-        yield from (Row(cells, position) for cells in _cells(scanner.value()))
+        yield from (Row(cells, position) for cells in _cells(scanner.value(), reader))
 
 
 def _transposed(value: Any, layouts: Layouts) -> list[dict[str, Any]]:
@@ -87,29 +92,29 @@ def _is_list_of_rows(value: Any, layouts: Layouts) -> bool:
     )
 
 
-def _wrapped_rows(scanner: Scanner, problem: str) -> Iterator[Row]:
+def _wrapped_rows(scanner: Scanner, reader: Reader, problem: str) -> Iterator[Row]:
     """`problem` is why the object could not be read whole, as one without lists must be."""
     for _ in scanner.entries("{", "}"):
         key = str(scanner.value())
         scanner.expect(":")
         if scanner.peek() == "[":
             problem = ""
-            yield from _list_rows(scanner, key)
+            yield from _list_rows(scanner, reader, key)
         else:
             scanner.value()
     if problem:
         raise UnreadableError(f'{problem}; save a table from pandas with `orient="records"`')
 
 
-def _list_rows(scanner: Scanner, key: str = "") -> Iterator[Row]:
+def _list_rows(scanner: Scanner, reader: Reader, key: str = "") -> Iterator[Row]:
     # Under another key, strings may be metadata such as tags.
     column = "text" if key in ("", "data") or split_named(key) else key
     for number in scanner.entries("[", "]"):
         position = f"line {scanner.line}, item {number}"
-        yield from (Row(cells, position, key) for cells in _cells(scanner.value(), column))
+        yield from (Row(cells, position, key) for cells in _cells(scanner.value(), reader, column))
 
 
-def _cells(value: Any, text_column: str = "text") -> Iterator[dict[str, Any]]:
+def _cells(value: Any, reader: Reader, text_column: str = "text") -> Iterator[dict[str, Any]]:
     match value:
         case {"paragraphs": [{"qas": _}, *_] as paragraphs}:  # an article of the original SQuAD
             for paragraph in map(_object, paragraphs):
@@ -117,6 +122,8 @@ def _cells(value: Any, text_column: str = "text") -> Iterator[dict[str, Any]]:
                     yield {"context": paragraph.get("context"), **question}
         case str():
             yield {text_column: value}
+        case list() if reader >= Reader.SHAPES and not any(map(is_message, value)):
+            yield dict(zip(column_numbers(len(value)), value, strict=True))
         case list():
             yield {"messages": value}
         case _:

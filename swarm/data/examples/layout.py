@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from murmura.protocols.run.data import ColumnsSpec
-from murmura.swarm.data.errors import UnreadableError
+from murmura.swarm.data.errors import ColumnsError
 from murmura.swarm.data.examples.report import listed
 from murmura.swarm.data.examples.row import is_missing, text_of
 
@@ -47,6 +47,13 @@ class Layout:
     tools: str = ""
     label: str = ""
     media: str = ""
+    joins_labels: bool = False
+    """A list in the answer's column is one answer, rather than alternatives."""
+
+    @property
+    def is_kto(self) -> bool:
+        """Beside other column names than KTO's, a number under `label` is a class, not a filter."""
+        return key_of(self.answer) == "completion" or key_of(self.label) == "ktotag"
 
 
 class _Header:
@@ -83,6 +90,16 @@ class Layouts:
         self.named = [text] if text else [name for name in named if name]
         self.of_header = functools.lru_cache(maxsize=16)(self._of_header)
 
+    @property
+    def is_numbered(self) -> bool:
+        """Whether the columns go by number, as those of a table without a header do."""
+        return bool(self.named) and all(name.isdecimal() for name in self.named)
+
+    @property
+    def by_name(self) -> Layouts:
+        """The layouts by which a header is recognized. Any row may contain numbers."""
+        return USUAL if self.is_numbered else self
+
     def reshaped(self, cells: dict[str, Any]) -> dict[str, Any]:
         """Unpack named fields such as `translation.en`, and gather the options in one list."""
         parts = {name: name.partition(".") for name in self.named if name not in cells}
@@ -108,15 +125,15 @@ class Layouts:
         filled = self.of_header(tuple(name for name in cells if not is_missing(cells[name])))
         return filled if filled and not filled.text else self.of_header(tuple(cells))
 
-    def mismatch(self, names: Iterable[str]) -> UnreadableError:
+    def mismatch(self, names: Iterable[str]) -> ColumnsError:
         """Return the error for a table whose columns have no layout."""
         names = [name for name in names if name]
         named = (*self.named, *self._columns.choices)
         missing = [name for name in named if not _Header(names).find(key_of(name))]
         wanted = repr(missing[0]) if missing else "'text', 'messages', or 'question' with 'answer'"
         if missing and self._columns.rejected:
-            return UnreadableError(f"has no column {wanted}; it has {listed(names) or 'none'}")
-        return UnreadableError(
+            return ColumnsError(f"has no column {wanted}; it has {listed(names) or 'none'}")
+        return ColumnsError(
             f"has no column {wanted}; it has {listed(names) or 'none'}. Select plain text with"
             " `murmura new PATH --column NAME > run.toml`, or conversations with"
             " `murmura new PATH --prompt-column NAME --answer-column NAME`"
@@ -156,7 +173,10 @@ class Layouts:
             layout = replace(layout, system=named[columns.system])
         if columns.rejected:
             layout = replace(layout, rejected=named[columns.rejected], preference=True, label="")
-        return layout
+        return replace(layout, joins_labels=columns.labels == "several")
+
+
+USUAL: Final = Layouts("", ColumnsSpec())
 
 
 def _recognized(header: _Header) -> Layout:

@@ -2,43 +2,38 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Generator, Iterable, Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import replace
-from itertools import chain, islice
+from itertools import chain
 from pathlib import Path
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from murmura.protocols.run.data import ColumnsSpec, ExamplesSpec, LocalFiles
 from murmura.protocols.shown import shown
-from murmura.swarm.data.errors import DATA_SETTING, DataError, UnreadableError
+from murmura.swarm.data.errors import DATA_SETTING, ColumnsError, DataError, UnreadableError
 from murmura.swarm.data.examples.card import CARD
 from murmura.swarm.data.examples.conversion import Conversion
 from murmura.swarm.data.examples.dialects import standardized
 from murmura.swarm.data.examples.example import Line, Passage, Record
 from murmura.swarm.data.examples.files import read_file
+from murmura.swarm.data.examples.held_out import HeldOutRows
 from murmura.swarm.data.examples.layout import Layouts
 from murmura.swarm.data.examples.numbering import with_chosen_texts
-from murmura.swarm.data.examples.pair_tables import pair_columns
 from murmura.swarm.data.examples.prepared import line_of, parse_line
-from murmura.swarm.data.examples.report import Report, listed
-from murmura.swarm.data.examples.row import Row, RowError, text_of
+from murmura.swarm.data.examples.readers import Reader
+from murmura.swarm.data.examples.report import LineUse, Report, listed
+from murmura.swarm.data.examples.row import Row, RowError
 from murmura.swarm.data.examples.selection import EVERYTHING, Selection, is_run_file, select
 from murmura.swarm.data.examples.splits import (
-    TABLES,
     Split,
-    split_mentioned,
-    split_named,
     suffix_of,
 )
-from murmura.swarm.data.examples.tasks import guess_task
 from murmura.swarm.data.parser_process import Parser
 from murmura.swarm.data.places import files_of, ordered, taken_literally
 from murmura.swarm.data.tables import ROWS_WITHOUT
 
-_SAMPLED_FILES: Final = 16
-_SAMPLED_ROWS: Final = 200
-_HELD_OUT: Final = ("validation", "test")
 _ALL: Final = "use everything with `murmura new PATH --split all`"
 _PURPOSES: Final = {
     "train": "training",
@@ -47,34 +42,25 @@ _PURPOSES: Final = {
 }
 
 
-def read_records(
-    place: str, spec: ExamplesSpec | LocalFiles, report: Report, *, earlier: bool = False
-) -> Iterator[Record]:
-    """Yield the records in an order that is the same on every machine. Raises DataError.
+class DataFiles(NamedTuple):
+    paths: dict[str, Path]
+    splits: dict[str, Split | None]
+    """Has only the files that are read."""
+    field: str
+    """See `Declared.field`."""
 
-    Args:
-      earlier: misread what the first version of this reader misread, as its runs' hashes require.
-    """
-    if not place.strip():
-        raise DataError("empty pattern: pass a file, directory or glob")
-    paths = dict(ordered(files_of(taken_literally(place))))
-    if not paths:
-        raise DataError(
-            f"no text was found at {shown(place)}; check the path, or {DATA_SETTING} for an existing run"
-        )
-    if len(paths) > 1 and not earlier:
-        for name in [name for name, path in paths.items() if is_run_file(path)]:
-            report.skip_file(name, "is a run file")
-            del paths[name]
-    card = paths.get(CARD) if len(paths) > 1 else None
-    selection = select(list(paths), card, spec.subset, spec.train_split, earlier=earlier)
-    files = _files_to_read(place, paths, selection, report)
+
+def read_records(
+    place: str, spec: ExamplesSpec | LocalFiles, report: Report, reader: Reader = Reader.SHAPES
+) -> Iterator[Record]:
+    """Yield the records in an order that is the same on every machine. Raises DataError."""
+    paths, splits, field = find_files(place, spec, report, reader)
     has_training = False
     with Parser() as parser:
-        reader = _Reader(parser, spec, report, selection.field, earlier=earlier)
-        for name, split in files.items():
-            required = split is not None or len(files) == 1
-            for record in reader.records(name, paths[name], split or "train", required=required):
+        reading = _Reading(parser, spec, report, field, reader)
+        for name, split in splits.items():
+            required = split is not None or len(splits) == 1
+            for record in reading.records(name, paths[name], split or "train", required=required):
                 has_training |= not record.validation
                 yield record
     if not has_training:
@@ -84,37 +70,25 @@ def read_records(
         raise DataError(f"no training examples were found at {shown(place)}: {causes}")
 
 
-def sample_rows(spec: ExamplesSpec | LocalFiles) -> list[dict[str, Any]]:
-    """Return the first rows of some of the tables. Any error is left for `read_records` to report."""
-    layouts = Layouts("", ColumnsSpec(), is_required=False)
-    rows: list[dict[str, Any]] = []
-    with suppress(DataError, OSError), Parser() as parser:
-        paths = dict(ordered(files_of(taken_literally(spec.pattern))))
-        card = paths.get(CARD) if len(paths) > 1 else None
-        selection = select(list(paths), card, spec.subset, spec.train_split)
-        files = _files_to_read(spec.pattern, paths, selection, Report())
-        tables = [name for name in files if suffix_of(name) in TABLES]
-        for name in tables[:: 1 + len(tables) // _SAMPLED_FILES]:
-            items = read_file(paths[name], parser, layouts, spec.encoding)
-            with suppress(UnreadableError), closing(items):
-                rows += (row.cells for row in islice(items, _SAMPLED_ROWS) if isinstance(row, Row))
-    return rows
-
-
-def with_certain_task(files: LocalFiles) -> LocalFiles:
-    """Name the columns of a table whose task is beyond doubt, unless the user has named some."""
-    if files.column or files.columns not in (None, ColumnsSpec()):
-        return files
-    task = guess_task(sample_rows(files))
-    return replace(files, columns=task.columns) if task and task.is_certain else files
-
-
-def with_pairs(files: LocalFiles) -> LocalFiles | None:
-    """Name the columns of a table of preference pairs. None if it is not one."""
-    columns = pair_columns(
-        [] if files.column else sample_rows(files), files.columns or ColumnsSpec()
-    )
-    return replace(files, columns=columns) if columns else None
+def find_files(
+    place: str, spec: ExamplesSpec | LocalFiles, report: Report, reader: Reader = Reader.SHAPES
+) -> DataFiles:
+    """Choose the files to read, and report the others. Raises DataError."""
+    if not place.strip():
+        raise DataError("empty pattern: pass a file, directory or glob")
+    paths = dict(ordered(files_of(taken_literally(place))))
+    if not paths:
+        raise DataError(
+            f"no text was found at {shown(place)}; check the path, or {DATA_SETTING} for an existing run"
+        )
+    earlier = reader is Reader.FIRST
+    if len(paths) > 1 and not earlier:
+        for name in [name for name, path in paths.items() if is_run_file(path)]:
+            report.skip_file(name, "is a run file")
+            del paths[name]
+    card = paths.get(CARD) if len(paths) > 1 else None
+    selection = select(list(paths), card, spec.subset, spec.train_split, earlier=earlier)
+    return DataFiles(paths, _files_to_read(place, paths, selection, report), selection.field)
 
 
 def _files_to_read(
@@ -142,23 +116,23 @@ def _files_to_read(
     return files
 
 
-class _Reader:
+class _Reading:
     def __init__(
         self,
         parser: Parser,
         spec: ExamplesSpec | LocalFiles,
         report: Report,
         field: str,
-        *,
-        earlier: bool,
+        reader: Reader,
     ) -> None:
         self._parser = parser
         self._encoding = spec.encoding
         self._layouts = Layouts(spec.column, spec.columns or ColumnsSpec())
         self._needs_pairs = bool(spec.columns and spec.columns.rejected)
+        self._has_labels = bool(spec.columns and spec.columns.labels)
         self._report = report
         self._field = field
-        self._earlier = earlier
+        self._reader = reader
         self._holds_out = spec.train_split != EVERYTHING
 
     def records(self, name: str, path: Path, split: Split, *, required: bool) -> Iterator[Record]:
@@ -173,23 +147,34 @@ class _Reader:
                 if self._needs_pairs and isinstance(first, Passage):
                     self._report.skip_file(name, "has no preference pairs", size)
                     return
+                if self._has_labels and split != "train" and isinstance(first, Passage):
+                    self._report.skip_file(name, "has no labels")
+                    return
                 required = True
                 self._report.use_file(name, _PURPOSES[split], size)
-                yield from self._converted(name, chain(unknown, [first], content), split != "train")
+                yield from self._converted(
+                    name, path, chain(unknown, [first], content), split != "train"
+                )
         except UnreadableError as error:
-            if required:
+            is_unlabelled = isinstance(error, ColumnsError) and split != "train"
+            if is_unlabelled and self._reader >= Reader.SHAPES:
+                self._report.skip_file(name, "lacks the columns of the training data")
+            elif required:
                 raise DataError(shown(f"{name} {error}")) from error
-            self._report.skip_file(name, str(error), size)
+            else:
+                self._report.skip_file(name, str(error), size)
 
     def _content(self, name: str, path: Path) -> Generator[Row | Passage]:
-        layouts = self._layouts
-        earlier = self._earlier
-        with closing(
-            read_file(path, self._parser, layouts, self._encoding, earlier=earlier)
-        ) as items:
-            yield from (
-                items if earlier else with_chosen_texts(self._standardized(name, items), layouts)
-            )
+        with closing(self._read(path, self._parser, self._report.line_uses)) as items:
+            if self._reader is Reader.FIRST:
+                yield from items
+            else:
+                yield from with_chosen_texts(self._standardized(name, items), self._layouts)
+
+    def _read(self, path: Path, parser: Parser, uses: Counter[LineUse]) -> Generator[Row | Passage]:
+        return read_file(
+            path, parser, self._layouts, self._encoding, reader=self._reader, line_uses=uses
+        )
 
     def _standardized(self, name: str, items: Iterable[Row | Passage]) -> Iterator[Row | Passage]:
         field = self._field if suffix_of(name) == ".json" else ""
@@ -216,7 +201,7 @@ class _Reader:
             if isinstance(item, Passage) or self._layouts.of_row(item.cells):
                 return unknown, item
             columns = columns or list(item.cells)
-            unknown.append(Row({}, item.position))
+            unknown.append(Row({}, item.position, problem=item.problem))
             if len(unknown) >= ROWS_WITHOUT:
                 break
         if unknown:
@@ -224,14 +209,13 @@ class _Reader:
         return [], None
 
     def _converted(
-        self, name: str, content: Iterable[Row | Passage], validation: bool
+        self, name: str, path: Path, content: Iterable[Row | Passage], validation: bool
     ) -> Iterator[Record]:
         line = 1
         section = ""
         held_out = False
-        # The rows of `test.csv` may all say so, although the user chose to train on it.
-        has_split_column = (
-            self._holds_out and not self._earlier and split_mentioned(name) not in _HELD_OUT
+        splits = HeldOutRows(
+            name, self._field, lambda parser: self._read(path, parser, Counter()), self._reader
         )
         for item in content:
             if isinstance(item, Passage):
@@ -241,13 +225,10 @@ class _Reader:
             else:
                 if item.section != section:
                     section = item.section
-                    if (
-                        held_out := self._holds_out
-                        and section != self._field
-                        and split_named(section) in _HELD_OUT
-                    ):
+                    held_out = self._holds_out and splits.has_section(section)
+                    if held_out:
                         self._report.use_file(f"{section!r} in {name}", "validation", 0)
-                marked = has_split_column and self._is_marked_held_out(item)
+                marked = self._holds_out and self._is_marked_held_out(item, splits)
                 records = self._row_records(
                     item, validation or held_out or marked, f"{name}, {item.position}"
                 )
@@ -255,9 +236,8 @@ class _Reader:
                 self._report.count_row()
                 yield record
 
-    def _is_marked_held_out(self, row: Row) -> bool:
-        column = next((name for name in row.cells if name.strip().lower() == "split"), "")
-        if not column or split_named(text_of(row.cells[column])[:64]) not in _HELD_OUT:
+    def _is_marked_held_out(self, row: Row, splits: HeldOutRows) -> bool:
+        if not (column := splits.marking_column(row)):
             return False
         self._report.use_columns((), {column: "training or validation"})
         return True
@@ -265,7 +245,7 @@ class _Reader:
     def _row_records(self, row: Row, validation: bool, source: str) -> list[Record]:
         layout = self._layouts.of_row(row.cells)
         if layout is None:
-            return self._skipped("missing or unrecognized columns", source)
+            return self._skipped(row.problem or "missing or unrecognized columns", source)
         conversion = Conversion(row.cells, layout)
         try:
             # The round trip ensures that peers accept every record.

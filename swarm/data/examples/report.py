@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum
 from typing import Final
 
 from murmura.protocols.notes import Note, Topic
@@ -19,6 +21,16 @@ def listed(names: Sequence[str], limit: int = 12) -> str:
     """Join the first names for a message, and count the rest."""
     more = f" and {len(names) - limit:,} more" if len(names) > limit else ""
     return shown(", ".join(name[:60] for name in names[:limit])) + more
+
+
+class LineUse(Enum):
+    """What a line of delimited text is, in the words of the report."""
+
+    ROW = "starting a row"
+    CONTINUATION = "continuing a quoted cell"
+    HEADER = "with column names"
+    TITLE = "above the table"
+    BLANK = "blank"
 
 
 @dataclass(slots=True)
@@ -53,6 +65,7 @@ class Report:
     """Filled while a dataset is read and tokenized. Each passage of a document counts as a row."""
 
     def __init__(self) -> None:
+        self.line_uses: Counter[LineUse] = Counter()
         self._rows = 0
         self._skipped = _Tally()
         self._changed = _Tally()
@@ -122,6 +135,10 @@ class Report:
     def _notes(self) -> Iterator[Note]:
         for purpose, files in self._files.reasons.items():
             yield Topic.ROWS.detail(f"Read for {purpose}: {files}")
+        if lines := +self.line_uses:
+            parts = ", ".join(f"{lines[use]:,} {use.value}" for use in LineUse if use in lines)
+            note = Topic.ROWS.summary if LineUse.TITLE in lines else Topic.ROWS.detail
+            yield note(f"{counted(lines.total(), 'line')} in tables: {parts}")
         yield from map(Topic.ROWS.summary, self._advice)
         if uses := [f"{name} -> {use}" for name, use in self._columns.items() if use]:
             yield Topic.COLUMNS.summary(f"Columns: {listed(uses)}")

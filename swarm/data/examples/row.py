@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import json
 import math
+import re
 import warnings
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,6 +13,7 @@ from typing import Any, Final
 
 _LITERAL_MAX: Final = 1 << 20
 """Characters in a Python literal. Its syntax tree is far larger."""
+_NUMBER: Final = re.compile(r"[-+]?\d{1,30}([.,]\d{1,30})?([eE][-+]?\d{1,3})?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +25,8 @@ class Row:
     """The sheet or the JSON key that holds the row."""
     note: str = ""
     """For the report: how the cells were changed."""
+    problem: str = ""
+    """For the report: why it has no cells."""
 
 
 class RowError(Exception):
@@ -32,6 +36,10 @@ class RowError(Exception):
 def is_missing(value: Any) -> bool:
     """Tell whether this is null, or the NaN that pandas writes for it."""
     return value is None or (isinstance(value, float) and math.isnan(value))
+
+
+def is_number(text: str) -> bool:
+    return _NUMBER.fullmatch(text) is not None
 
 
 def is_false(value: Any) -> bool:

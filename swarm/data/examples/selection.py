@@ -62,7 +62,7 @@ def select(
 
     Args:
       split: the split to train on, `EVERYTHING`, or "" for those that are named for training.
-      earlier: as for `read_records`.
+      earlier: follow `Reader.FIRST`.
     """
     metadata = _metadata(names)
     data = [name for name in names if name not in metadata]

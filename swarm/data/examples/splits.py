@@ -53,7 +53,7 @@ def around(training: str, uses: Mapping[str, Split]) -> dict[str, Split]:
 
 
 def splits_of(names: Sequence[str], *, earlier: bool = False) -> dict[str, Split]:
-    """Return the splits of the files that have one; `earlier` is as for `read_records`.
+    """Return the splits of the files that have one; `earlier` follows `Reader.FIRST`.
 
     A table that is named after a split belongs to it. Weaker evidence needs support: `faq_test.csv`
     needs `faq_train.csv`, `faq.csv` or a training split, and documents need most files to be in splits.

@@ -15,9 +15,9 @@ from murmura.swarm.data.corpus.source import check_examples, plain_text_hash, ru
 from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.prepared import line_of
-from murmura.swarm.data.examples.reading import with_pairs
 from murmura.swarm.data.examples.report import Report
 from murmura.swarm.data.places import names_any
+from murmura.swarm.data.tasks.settling import with_pairs
 from murmura.swarm.kinds.data.base import DataKind, Reading
 from murmura.swarm.tokenizers.loading import Vocabulary, load_tokenizer
 
@@ -25,7 +25,8 @@ from murmura.swarm.tokenizers.loading import Vocabulary, load_tokenizer
 class ExamplesKind(DataKind[ExamplesSpec]):
     def open(self, run: RunSpec, reading: Reading) -> Corpus:
         encoder = _encoder(reading.vocabulary, self.spec.chat)
-        return open_examples(run, encoder, reading.path, reading.kept_in, reading.origins)
+        corpus = open_examples(run, encoder, reading.path, reading.kept_in, reading.origins)
+        return replace(corpus, labels=self.spec.columns.labels)
 
     def survey(self, place: str) -> str:
         return plain_text_hash(self.spec, place, Report())

@@ -42,7 +42,7 @@ def read(folder, row, suffix=".jsonl", *, has_weights=True, **options):
             csv.writer(file, delimiter=";").writerows([rows[0], *map(dict.values, rows)])
     said, choices = [], Choices(**options)
     data = reading_options(str(path), choices)
-    data = with_task(data, choices, said.append, has_weights=has_weights)
+    data, _ = with_task(data, choices, said.append, has_weights=has_weights)
     first, *others = (record.example for record in read_records(str(path), data, Report()))
     assert len(others) == 7
     texts = [m.content for m in first.messages] if hasattr(first, "messages") else [first.text]

@@ -1,14 +1,18 @@
 """`murmura new` for facts and for skills."""
 
+import json
 import tomllib
 
 import pytest
 
 from murmura.node.commands.cli.entry import run as cli
 from murmura.protocols.run import run_from_plain
+from murmura.protocols.run.data import ColumnsSpec
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.data.corpus.goal import GoalGuess
 from murmura.swarm.data.examples.example import Conversation, Message, Passage, Record
+from murmura.swarm.data.examples.prepared import line_of
+from murmura.swarm.data.tasks.kinds import TaskKind, task_kind
 from murmura.swarm.learner.task import open_task
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.huggingface.folders import make_folder, write_letters
@@ -60,7 +64,8 @@ def table(prompt, answer="On shelf {}."):
     ],
 )
 def test_only_a_small_table_of_questions_is_taken_for_facts(records, goal):
-    guess = GoalGuess()
+    rows = [json.loads(line_of(record)) for record in records]
+    guess = GoalGuess(has_labels=task_kind(rows, ColumnsSpec()) is TaskKind.LABELS)
     for record in records:
         guess.add(record)
     assert guess.goal == goal

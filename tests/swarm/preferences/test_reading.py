@@ -12,8 +12,9 @@ from murmura.protocols.schema import SchemaError
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Passage
 from murmura.swarm.data.examples.pairs import pair_of
-from murmura.swarm.data.examples.reading import read_records, with_pairs
+from murmura.swarm.data.examples.reading import read_records
 from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.tasks.settling import with_pairs
 from murmura.swarm.kinds.opening import open_rows
 from murmura.swarm.tokenizers.loading import load_tokenizer
 from testkit.swarm.data.corpus.runs import faq, new, pairs, write_rows

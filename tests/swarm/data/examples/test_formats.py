@@ -4,6 +4,7 @@ import csv
 import gzip
 import io
 import json
+from collections import Counter
 from unittest.mock import patch
 
 import pytest
@@ -16,6 +17,7 @@ from murmura.swarm.data.examples import json_scanner, passages
 from murmura.swarm.data.examples.grids import csv_rows
 from murmura.swarm.data.examples.json_rows import json_rows
 from murmura.swarm.data.examples.layout import Layouts
+from murmura.swarm.data.examples.shapes import table_shape
 from testkit.swarm.data.examples.helpers import QA, jsonl, read, sketches, write
 from testkit.swarm.data.samples import docx
 
@@ -129,7 +131,8 @@ def test_csv_round_trip(cells, delimiter):
     rows, stream = [[cell, cell] for cell in cells], io.StringIO()
     csv.writer(stream, delimiter=delimiter).writerows([list(QA), *rows])
     stream.seek(0)
-    assert [list(row.cells.values()) for row in csv_rows(stream, LAYOUTS)] == rows
+    found = csv_rows(stream, table_shape(stream, LAYOUTS), Counter())
+    assert [list(row.cells.values()) for row in found] == rows
 
 
 def test_a_value_that_is_a_known_column_name_is_not_the_header(tmp_path):

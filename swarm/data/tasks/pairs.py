@@ -1,18 +1,16 @@
-"""Recognize a table of preference pairs. Like those of `tasks`, these rules are free to improve."""
+"""Recognize a table of preference pairs."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
 from murmura.protocols.run.data import ColumnsSpec
-from murmura.swarm.data.examples.conversion import Conversion
-from murmura.swarm.data.examples.example import Passage
-from murmura.swarm.data.examples.layout import Layouts, key_of
-from murmura.swarm.data.examples.row import RowError, text_of
+from murmura.swarm.data.examples.layout import key_of
+from murmura.swarm.data.examples.row import text_of
+from murmura.swarm.data.tasks.names import RATING, is_named
+from murmura.swarm.data.tasks.profile import tables_in
 
 _SIDES: Final = (
     ("chosen", "rejected"),
@@ -30,9 +28,6 @@ _PAIRS: Final = (
     ),
     ("responsej", "responsek"),
 )
-_RATING: Final = re.compile(
-    r"(chosen|rejected|winner|preference|preferred|better).*|(score|rating)[ab01]|helpfulness|reward"
-)
 
 
 def pair_columns(rows: Sequence[Mapping[str, Any]], named: ColumnsSpec) -> ColumnsSpec | None:
@@ -44,24 +39,14 @@ def pair_columns(rows: Sequence[Mapping[str, Any]], named: ColumnsSpec) -> Colum
     for chosen, rejected in pairs:
         has_both = [bool(text_of(row.get(chosen)) and text_of(row.get(rejected))) for row in rows]
         if 2 * sum(has_both) >= len(rows):
-            request = rows[has_both.index(True)].get("input")
-            if isinstance(request, dict) and "messages" in request:  # OpenAI's layout
+            requests = [row["input"] for row in rows if isinstance(row.get("input"), dict)]
+            if 2 * sum("messages" in each for each in requests) >= len(rows):  # OpenAI's layout
                 named = replace(named, prompt=named.prompt or ("input.messages",))
             return replace(named, answer=named.answer or chosen, rejected=rejected)
     return None
 
 
-def are_continuations(rows: Sequence[dict[str, Any]], columns: ColumnsSpec) -> bool:
-    """Tell whether pairs are plain texts that begin alike, rather than answers to a prompt."""
-    layouts = Layouts("", columns)
-    for row in map(layouts.reshaped, rows):
-        if layout := layouts.of_row(row):
-            with suppress(RowError):
-                chosen, *_ = Conversion(row, replace(layout, rejected="")).examples()
-                return isinstance(chosen, Passage)
-    return False
-
-
 def rating_column(rows: Sequence[Mapping[str, Any]]) -> str:
     """Return a column that seems to rate or rank the answers; empty if there is none."""
-    return next((name for row in rows[:1] for name in row if _RATING.fullmatch(key_of(name))), "")
+    columns = (name for table in tables_in(rows) for name in table[0])
+    return next((name for name in columns if is_named(name, RATING)), "")

@@ -1,0 +1,276 @@
+"""Tables in the forms in which they are published give the right examples, or advice that does."""
+
+import csv
+import hashlib
+import io
+import json
+import random
+import re
+import shlex
+from dataclasses import replace
+
+import pytest
+
+from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.examples import reading_options
+from murmura.node.commands.create.task import with_task
+from murmura.node.errors import ConfigError
+from murmura.protocols.run.data import ColumnsSpec, LocalFiles
+from murmura.swarm.data.corpus.source import run_records
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.examples.prepared import line_of
+from murmura.swarm.data.examples.readers import Reader
+from murmura.swarm.data.examples.reading import read_records
+from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.tasks import sample
+from murmura.swarm.data.tasks.kinds import TaskKind
+from testkit.swarm.data.examples.helpers import jsonl, write
+
+WORDS = "the parcel lamp came late, early broken again with a note from our shop today"
+HEADER = ("text", "label")
+
+
+def sentence(n):
+    return " ".join(random.Random(n).sample(WORDS.split(), 7)).capitalize() + "."
+
+
+def labelled(count):
+    return [(sentence(n), ("refund", "praise")[n % 2]) for n in range(count)]
+
+
+def quoted(rows, **dialect):
+    csv.writer(stream := io.StringIO(), **dialect).writerows(rows)
+    return stream.getvalue()
+
+
+def literal(rows, delimiter="\t"):
+    return "".join(delimiter.join(map(str, row)) + "\n" for row in rows)
+
+
+class Reading:
+    """What `murmura new` makes of a dataset."""
+
+    def __init__(self, path, **options):
+        self.warnings, choices, report = [], Choices(**options), Report()
+        data = reading_options(str(path), choices)
+        self.data, self.kind = with_task(data, choices, self.warnings.append, has_weights=True)
+        self.records = list(read_records(str(path), self.data, report))
+        self.report = "\n".join(report.lines())
+
+    @property
+    def rows(self):
+        return [tuple(m.content for m in record.example.messages) for record in self.records]
+
+
+def advised(message, index=0):
+    """Return the options of a command in a message, as a shell passes them on."""
+    command = re.findall("`murmura new PATH ([^`]*)`", str(message))[index]
+    words = [word.removeprefix("--").split("=", 1) for word in shlex.split(command)]
+    options = {key.replace("-", "_"): value for key, value in words}
+    return options | {"prompt_column": tuple(v for key, v in words if key == "prompt-column")}
+
+
+DIALECTS = {
+    "comma.csv": quoted,
+    "semicolon.csv": lambda rows: quoted(rows, delimiter=";").encode("utf-8-sig"),
+    "pipe.csv": lambda rows: quoted(rows, delimiter="|"),
+    "padded.csv": lambda rows: quoted([("Mail", "", ""), *((*row, "") for row in rows)]),
+    "quoted.tsv": lambda rows: quoted(rows, delimiter="\t"),
+    "all-quoted.tsv": lambda rows: quoted(rows, delimiter="\t", quoting=csv.QUOTE_ALL),
+    "comma.txt": quoted,
+    "lists.json": json.dumps,
+    "lists.jsonl": lambda rows: jsonl(*rows),
+}
+ONE_LINE_DIALECTS = {
+    "literal.tsv": literal,
+    "literal.txt": lambda rows: literal(rows).encode("utf-16"),
+    "no-suffix": literal,
+    "bars.txt": lambda rows: literal(rows, " ||| "),
+}
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_every_dialect_gives_the_same_examples(tmp_path, seed):
+    rng = random.Random(seed)
+    forms = ["{}", "{}", '"{}', '{} 27"', '"No", {}', "é; {}", "ok, text, {}", "{} a|b"]
+    has_breaks = seed % 2
+    forms += ["Dear all,\n{}", "{}\n\tP.S.", "a\t{}"] * has_breaks
+    rows = [
+        (rng.choice(forms).format(text), label) for text, label in labelled(rng.randint(20, 40))
+    ]
+    rng.shuffle(rows)
+    order = rng.choice([1, -1])
+    for name, save in (DIALECTS if has_breaks else DIALECTS | ONE_LINE_DIALECTS).items():
+        for header in ([], [HEADER]):
+            found = Reading(write(tmp_path / name, save([row[::order] for row in header + rows])))
+            assert (found.kind, found.warnings) == (TaskKind.LABELS, []), (name, header)
+            assert found.rows == rows, (name, header)
+
+
+TABLES = [
+    (TaskKind.LABELS, lambda n: {"id": n, "text": sentence(n), "label": n // 50}),
+    (TaskKind.LABELS, lambda n: {"text": sentence(n), "urgent": int(n < 70)}),
+    (TaskKind.LABEL_LISTS, lambda n: {"text": sentence(n), "tags": ["a", "b"][: 1 + n // 70]}),
+    (TaskKind.ANSWERS, lambda n: {"translation": {"de": sentence(n), "en": sentence(n + 100)}}),
+    (TaskKind.PAIRS, lambda n: {"prompt": sentence(n), "chosen": "Sorry.", "rejected": "So?"}),
+    (TaskKind.TEXT, lambda n: {"text": sentence(n), "url": f"https://example.org/{n}"}),
+]
+
+
+@pytest.mark.parametrize(("kind", "row"), TABLES)
+@pytest.mark.parametrize("sampled", [40, 200])
+def test_no_order_and_no_odd_row_changes_the_task(tmp_path, monkeypatch, kind, row, sampled):
+    def task(rows):
+        asked = []
+        path = write(tmp_path / "rows.jsonl", jsonl(*rows))
+        found = Reading(path, confirm=lambda question: not asked.append(question))
+        return found.kind, found.data.columns, asked
+
+    monkeypatch.setattr(sample, "_ROWS_MAX", sampled)
+    rows = list(map(row, range(100)))
+    expected = task(rows)
+    assert expected[0] is kind
+    first, *_ = rows[0]
+    rows[:0] = [row(100) | {first: None}, {"note": "x"}, row(101) | {"extra": sentence(0)}]
+    for seed in range(3):
+        assert task(rows) == expected
+        random.Random(seed).shuffle(rows)
+
+
+def test_the_sample_is_bounded_and_ignores_the_order(tmp_path, monkeypatch):
+    monkeypatch.setattr(sample, "_BYTES_MAX", 5000)
+    rows, found = [{"text": "x" * n} for n in range(1, 400)], []
+    for seed in range(5):
+        random.Random(seed).shuffle(rows)
+        path = write(tmp_path / "rows.jsonl", jsonl(*rows))
+        found.append(sample.sample_of(LocalFiles(pattern=str(path))).rows)
+    assert found == found[:1] * 5
+    assert 4000 < sum(len(row["text"]) for row in found[0]) <= 5000
+
+
+def test_splits_without_a_header_keep_their_first_rows(tmp_path):
+    rows = [("Ok", "praise"), *labelled(20)]
+    write(tmp_path / "dev.tsv", literal(rows[:2]))
+    write(tmp_path / "train.tsv", literal(rows[2:]))
+    found = Reading(tmp_path)
+    assert (found.rows, sum(record.validation for record in found.records)) == (rows, 2)
+
+
+def test_a_sheet_needs_no_header(tmp_path):
+    book = pytest.importorskip("openpyxl").Workbook()
+    for row in labelled(10):
+        book.active.append(row)
+    book.save(tmp_path / "mail.xlsx")
+    assert Reading(tmp_path).rows == labelled(10)
+
+
+@pytest.mark.parametrize("header", [[], [HEADER], [("Mail", "Desk")], [("0", "1")]])
+def test_columns_go_by_number_with_or_without_a_header(tmp_path, header):
+    path = write(tmp_path / "mail.csv", quoted(header + labelled(10)))
+    assert Reading(path, prompt_column=("1",), answer_column="2").rows == labelled(10)
+    assert Reading(path, answer_column="2").rows == labelled(10)
+    assert Reading(path, column="1").records[0].example.text == sentence(0)
+
+
+def test_a_label_may_end_at_a_space(tmp_path):
+    rows = [(text, f"__label__{label}") for text, label in labelled(20)]
+    assert (
+        Reading(write(tmp_path / "mail.train", literal((r[::-1] for r in rows), " "))).rows == rows
+    )
+
+
+@pytest.mark.parametrize("line", ["Well, it is {}.", "\tIt is {}.", "Ann: It is {}.", "{} Go on."])
+def test_regular_prose_is_no_table(tmp_path, line):
+    text = "\n".join(map(line.format, range(30)))
+    found = Reading(write(tmp_path / "letter.txt", text))
+    assert ([record.example.text for record in found.records], found.warnings) == ([text], [])
+
+
+def test_every_line_is_accounted_for(tmp_path):
+    rows = [("Mail",), (*HEADER, ""), *labelled(100), (), HEADER, ("a\nb", "praise", "c"), "wxyz"]
+    report = Reading(path := write(tmp_path / "mail.csv", quoted(rows))).report
+    assert (
+        "107 lines in tables: 102 starting a row, 1 continuing a quoted cell, 2 with column names,"
+        " 1 above the table, 1 blank"
+    ) in report
+    assert re.search("1 of 102 rows left out: too many cells .* line 107", report)
+    with pytest.raises(DataError, match="4 cells in line 107"):
+        Reading(write(path, quoted([*rows, "wxyz"])))
+
+
+@pytest.mark.parametrize("answer", ["target", "answer"])
+@pytest.mark.parametrize("suffix", [".tsv", ".txt"])
+def test_an_unlabelled_test_file_is_left_out(tmp_path, answer, suffix):
+    rows = [("text", answer), *labelled(30)]
+    write(tmp_path / f"train{suffix}", literal(rows))
+    write(tmp_path / f"test{suffix}", literal(row[:1] for row in rows))
+    found = Reading(tmp_path)
+    assert (found.rows, found.warnings) == (rows[1:], [])
+    assert f"1 file left out: test{suffix}" in found.report
+
+
+@pytest.mark.parametrize(("other", "held_out"), [("rare_train", 4), ("fees", 0)])
+def test_a_json_key_is_a_split_only_beside_its_training_split(tmp_path, other, held_out):
+    rows = labelled(14)
+    path = write(tmp_path / "all.json", json.dumps({"rare_test": rows[:4], other: rows[4:]}))
+    assert sum(record.validation for record in Reading(path).records) == held_out
+
+
+def test_a_question_of_one_word_is_part_of_the_prompt(tmp_path):
+    options = {"choice1": "Rain.", "choice2": "Sun."}
+    rows = [
+        {
+            "premise": sentence(n // 2),
+            **options,
+            "question": ("cause", "effect")[n % 2],
+            "label": n % 2,
+        }
+        for n in range(20)
+    ]
+    found = Reading(write(tmp_path / "rows.jsonl", jsonl(*rows)))
+    assert found.rows[1] == (f"{sentence(0)}\n\neffect\n\nRain.\nSun.", "Sun.")
+
+
+@pytest.mark.parametrize("name", ["word", "-it's $(x)", "a`b", "a\x1bb"])
+def test_an_unused_column_gets_advice_that_works_when_pasted(tmp_path, name):
+    rows = [{name: "xyz"[n % 3], "text": sentence(n), "label": n % 2} for n in range(20)]
+    found = Reading(path := write(tmp_path / "rows.jsonl", jsonl(*rows)))
+    (warning,) = found.warnings
+    added, kept = (Reading(path, **advised(warning, index)) for index in (0, 1))
+    assert (added.rows[0], added.warnings) == ((f"x\n\n{sentence(0)}", "0"), [])
+    assert (kept.rows[0], kept.warnings) == ((sentence(0), "0"), [])
+    assert Reading(path, confirm=lambda _: True).rows == added.rows
+    assert Reading(path, confirm=lambda _: False).rows == found.rows == kept.rows
+
+
+def test_a_doubtful_table_in_a_text_file_is_warned_of(tmp_path):
+    rows = [(sentence(n), sentence(n + 50), f"Contributed as number {n}") for n in range(20)]
+    (warning,) = Reading(path := write(tmp_path / "pairs.txt", literal(rows))).warnings
+    assert Reading(path, **advised(warning)).rows == [row[:2] for row in rows]
+
+
+def test_one_message_advises_on_both_the_encoding_and_the_columns(tmp_path):
+    rows = [("Café au lait.", "praise"), *labelled(20)]
+    path = write(tmp_path / "mail.csv", quoted([("v1", "v2"), *rows]).encode("cp1252"))
+    with pytest.raises(ConfigError, match="'Café' in cp1252") as refusal:
+        Reading(path)
+    assert Reading(path, encoding="cp1252", **advised(refusal.value, 1)).rows == rows
+
+
+def test_a_list_of_labels_is_learned_whole_and_one_of_answers_is_not(tmp_path):
+    rows = [(sentence(n), [["late", "torn"], ["torn"], []][n % 3]) for n in range(12)]
+    for name, save in (("a.csv", quoted), ("a.json", json.dumps)):
+        found = Reading(write(tmp_path / name, save([("text", "labels"), *rows])))
+        assert [answer for _, answer in found.rows] == ["late, torn", "torn", "none"] * 4
+    found = Reading(write(tmp_path / "a.json", json.dumps([("question", "answers"), *rows])))
+    assert (found.rows[0][1], found.records[0].alternatives) == ("late", ("torn",))
+
+
+def test_quotes_merge_rows_only_in_a_run_that_began_so(tmp_path):
+    rows = [('"Never again.', "refund"), *labelled(8), ('It has 27"', "praise")]
+    found = Reading(path := write(tmp_path / "mail.tsv", literal([HEADER, *rows])))
+    assert found.rows == rows
+    data = replace(found.data, columns=ColumnsSpec(prompt=("text",), answer="label"))
+    (merged,) = read_records(str(path), data, Report(), Reader.DIALECTS)
+    stored = replace(data, sha256=hashlib.sha256(line_of(merged)).hexdigest())
+    assert list(run_records(stored)) == [merged]
