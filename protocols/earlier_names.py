@@ -403,6 +403,7 @@ RENAMED: Final = {
     "swarm.kinds.models.registry:ENTRY_POINT_GROUP": "swarm.kinds.models.installed:ENTRY_POINT_GROUP",
     "swarm.kinds.models.registry:UnknownModelError": "swarm.kinds.models.base:UnknownModelError",
     "swarm.kinds.opening:open_run_text": "open_text",
+    "swarm.learner.batch:sequence_losses": "swarm.objectives.next_token:sequence_losses",
     "swarm.learner.throughput:Pace": "RecentBatches",
     "swarm.mode:Keeper": "CheckpointStore",
     "swarm.mode:Life": "Lifecycle",

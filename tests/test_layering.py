@@ -290,6 +290,15 @@ def test_only_their_implementations_ask_for_the_kind_of_data_or_model() -> None:
     assert list(questions_in_product()) == []
 
 
+def test_only_the_run_and_the_objectives_ask_which_objective_it_is() -> None:
+    """Declare a property in `protocols/run/objective.py`, or add a method to `ObjectiveKind`."""
+    question = re.compile(r"teaches_preferences|import .*\b(Dpo|Rehearsing)\b|swarm\.preferences")
+    asking = {
+        path.parent for path in _modules(*PACKAGES) if question.search(path.read_text("utf-8"))
+    }
+    assert asking == {ROOT / "protocols/run", ROOT / "swarm/objectives", ROOT / "swarm/preferences"}
+
+
 @pytest.mark.parametrize(
     "code",
     [

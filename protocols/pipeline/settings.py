@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, replace
-from typing import Annotated, ClassVar, Final, Literal, Self, TypeAlias, cast
+from dataclasses import dataclass, field, replace
+from typing import Annotated, ClassVar, Literal, Self, TypeAlias, cast
 
 from murmura.protocols.pipeline.view import MICROBATCHES_MAX
 from murmura.protocols.run.data import SharedTextSpec
 from murmura.protocols.run.model import LayeredModelSpec
+from murmura.protocols.run.objective import Objective
 from murmura.protocols.run.optimizer import AdamWSpec
 from murmura.protocols.run.spec import RunSpec
 from murmura.protocols.run.training import RehearsalSpec
@@ -135,10 +136,6 @@ class PipelineSpec:
             )
 
 
-PAIR_PARTS: Final = 4
-"""The row of a preference pair has two conversations, for the tuned model and for its reference."""
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pipeline:
     """The sizes of a pipeline run, derived from `[pipeline]` and `[training]`."""
@@ -162,16 +159,12 @@ class Pipeline:
     copies: bool = False
     rehearsal: RehearsalSpec | None = None
     audits: bool = False
-    has_pairs: bool = False
+    objective: Objective = field(default_factory=Objective)
 
     @property
     def length_max(self) -> int:
         """The most positions in a row of a microbatch."""
-        if self.has_pairs:
-            return PAIR_PARTS * self.model.context
-        if self.rehearsal is None:
-            return self.model.context
-        return self.model.context + self.rehearsal.varied_tokens + self.rehearsal.staged_tokens
+        return self.objective.staged_tokens_max(self.model.context)
 
 
 def pipeline_of(run: RunSpec) -> Pipeline:
@@ -203,5 +196,5 @@ def pipeline_of(run: RunSpec) -> Pipeline:
         audits=table.audits and copies and table.stages > 1,
         speeds=table.speeds,
         rehearsal=training.rehearsal,
-        has_pairs=run.teaches_preferences,
+        objective=run.objective,
     )

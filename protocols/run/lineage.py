@@ -11,9 +11,8 @@ def hyperparameters(run: RunSpec) -> dict[str, str]:
     training = run.training
     optimizer = run.optimizer
     lora = run.model.lora
-    objective = "next-token prediction" + (" with rehearsal" if training.rehearsal else "")
     return {
-        "objective": f"DPO with beta {training.beta:g}" if run.teaches_preferences else objective,
+        "objective": run.objective.description,
         "trained": f"LoRA of rank {lora.rank} and alpha {lora.alpha:g}" if lora else "all weights",
         "steps": str(training.steps),
         "batch size": str(training.batch),

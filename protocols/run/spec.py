@@ -17,6 +17,7 @@ from murmura.protocols.run.data import (
     DataSpec,
 )
 from murmura.protocols.run.model import ByteTransformerSpec, ModelSpec
+from murmura.protocols.run.objective import Objective, objective_of
 from murmura.protocols.run.optimizer import AdamWSpec, OptimizerSpec
 from murmura.protocols.run.security import SecuritySpec
 from murmura.protocols.run.start import StartSpec
@@ -205,6 +206,10 @@ class RunSpec(_Common):
         return self.data.chat is not None
 
     @property
+    def objective(self) -> Objective:
+        return objective_of(self.training)
+
+    @property
     def teaches_facts(self) -> bool:
         return self.training.teach == "facts"
 
@@ -221,10 +226,7 @@ class RunSpec(_Common):
     @property
     def sample_tokens_max(self) -> int:
         """The most tokens that are trained for one sample, including a rejected or rehearsed conversation."""
-        if self.teaches_preferences:
-            return 2 * self.model.context
-        rehearsal = self.training.rehearsal
-        return self.example_tokens_max + (rehearsal.context if rehearsal else 0)
+        return self.objective.sample_tokens_max(self.model.context)
 
     @property
     def validates(self) -> bool:

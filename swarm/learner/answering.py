@@ -14,7 +14,6 @@ from murmura.protocols.evidence import ROWS_MIN
 from murmura.protocols.run import RunSpec
 from murmura.swarm.answers import general
 from murmura.swarm.answers.asking import Replies, reply_together
-from murmura.swarm.answers.exam import Exam, if_possible
 from murmura.swarm.answers.questions import Question
 from murmura.swarm.answers.subject import Reading, Subject
 from murmura.swarm.data.corpus.split import Corpus
@@ -22,6 +21,7 @@ from murmura.swarm.hosting.device import precision
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.huggingface.untuned import Untuned
 from murmura.swarm.learner.reading import read_together
+from murmura.swarm.objectives.exam import Exam, if_possible
 
 if TYPE_CHECKING:
     from murmura.swarm.huggingface.network import CausalLm

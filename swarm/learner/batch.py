@@ -4,16 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from typing import Self, cast
+from typing import Self
 
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 
-from murmura.protocols.run import RunSpec
 from murmura.swarm.data.sequences import PADDING, TokenBatch
 from murmura.swarm.hosting.device import send
-from murmura.swarm.huggingface.loss import example_losses
-from murmura.swarm.models.contract import StageModule
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,10 +73,3 @@ def tensors_of(batch: TokenBatch) -> tuple[Tensor, Tensor]:
     shape = batch.spec.shape
     inputs = torch.frombuffer(batch.inputs, dtype=dtype).view(shape)
     return inputs, torch.frombuffer(batch.targets, dtype=dtype).view(shape)
-
-
-def sequence_losses(run: RunSpec, module: nn.Module, x: Tensor, targets: Tensor) -> Tensor:
-    """Return a loss per row of text, (B,). Their mean over a step is the step's loss."""
-    if run.has_examples:
-        return example_losses(module, x, targets)
-    return cast("StageModule", module).loss(x, targets)

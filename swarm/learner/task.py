@@ -44,15 +44,12 @@ from murmura.swarm.hosting.device import device_of, free_bytes
 from murmura.swarm.kinds.models.registry import build_stage, model_kind
 from murmura.swarm.kinds.opening import read_data
 from murmura.swarm.learner.batch import Batch as Batch
-from murmura.swarm.learner.batch import ExampleBatch, sequence_losses, tensors_of
+from murmura.swarm.learner.batch import ExampleBatch, tensors_of
 from murmura.swarm.learner.preview import preview
 from murmura.swarm.learner.sample import Sample, seconds_after
 from murmura.swarm.models.classifier_sizes import SampleShape
 from murmura.swarm.models.footprint import microbatch_tokens
-from murmura.swarm.preferences.loss import whole_losses
-from murmura.swarm.preferences.rows import PairedExamples
-from murmura.swarm.rehearsal.variation import varied_examples
-from murmura.swarm.rehearsal.whole import Rehearsal
+from murmura.swarm.objectives.registry import objective_kind
 
 log = logging.getLogger(__name__)
 
@@ -321,9 +318,10 @@ class TextTask:
         self._spec = model
         self.text = text
         self._taught = None if text is None else text.taught_part()
-        self._varied = varied_examples(run, text)
+        objective = objective_kind(run)
+        self._rows = None if text is None else objective.rows(text)
         self._dataset = self._drawn_by(b"")
-        self._rehearsal = Rehearsal(run) if run.training.rehearsal else None
+        self._loss = objective.whole_loss()
         self._opened_s = time.perf_counter()
 
     @property
@@ -336,7 +334,7 @@ class TextTask:
         )
 
     def _drawn_by(self, salt: bytes) -> Sampler:
-        if self.text is None:
+        if self._rows is None:
             return _NoSampler()
         digest = hashlib.sha256(_COUNTER.pack(self._run.seed, len(salt)) + salt).digest()
         batching = Batching(
@@ -346,9 +344,7 @@ class TextTask:
             microbatches=1,
             evaluation_samples=self._run.training.evaluation_samples,
         )
-        if self._run.teaches_preferences:
-            return PairedExamples(as_corpus(self.text)).sampler(batching)
-        return (self._varied or self.text).sampler(batching)
+        return self._rows.sampler(batching)
 
     @property
     def at_once(self) -> int | None:
@@ -360,35 +356,28 @@ class TextTask:
         return build_stage(self._spec, 1, 0, seed)
 
     def prepare(self, module: nn.Module) -> None:
-        if self._rehearsal is not None:
-            self._rehearsal.prepare(module)
+        self._loss.prepare(module)
 
     def batches(self, part: int, *, salt: bytes) -> Batches:
         dataset = self._drawn_by(salt)
         size = self._run.training.batch
-        return lambda index: self._rehearsing(
+        return lambda index: self._training_batch(
             dataset.training_batch(index, 0), range(index * size, (index + 1) * size), salt
         )
 
     def batch_at(self, positions: Sequence[int]) -> Batch:
-        return self._rehearsing(self._dataset.batch_at(positions), positions, b"")
+        return self._training_batch(self._dataset.batch_at(positions), positions, b"")
 
-    def _rehearsing(self, tokens: TokenBatch, positions: Sequence[int], salt: bytes) -> Batch:
+    def _training_batch(self, tokens: TokenBatch, positions: Sequence[int], salt: bytes) -> Batch:
         batch = self._batch_of(tokens)
-        if self._rehearsal is None:
-            return batch
-        x, y = self._rehearsal.attach(batch.x, batch.y, positions, salt)
+        x, y = self._loss.attach(batch.x, batch.y, positions, salt)
         return replace(batch, x=x, y=y)
 
     def batch_of_rows(self, rows: Sequence[Row]) -> Batch:
         return self._batch_of(collate(rows, sum(map(count_targets, rows)) / len(rows)))
 
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:
-        if self._run.teaches_preferences:
-            return whole_losses(self._run.training.beta, module, batch.x, batch.y).mean()
-        if self._rehearsal is not None:
-            return self._rehearsal.losses(module, batch.x, batch.y).mean()
-        return sequence_losses(self._run, module, batch.x, batch.y).mean()
+        return self._loss.losses(module, batch.x, batch.y).mean()
 
     def evaluate(self, module: nn.Module, split: Splitter | None = None) -> Evaluation:
         return self.evaluate_with(

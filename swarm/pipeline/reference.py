@@ -20,7 +20,7 @@ from murmura.swarm.data.sequences import Sampler, TokenBatch
 from murmura.swarm.hosting.schedule import is_decayed, learning_rate
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.models.contract import StageModule
-from murmura.swarm.pipeline.stage.objective import stage_objective
+from murmura.swarm.objectives.registry import objective_kind
 
 _RowLosses: TypeAlias = Callable[[Tensor, Tensor], Tensor]
 
@@ -49,7 +49,7 @@ def train_reference(
     pipeline = pipeline_of(run)
     model = build_stage(pipeline.model, 1, 0, run.seed)
     optimizer = _optimizer(model, pipeline.optimizer)
-    row_losses = stage_objective(run, model).losses
+    row_losses = objective_kind(run).stage(model).losses
     losses: list[float] = []
     held_out = {0: held_out_loss(model, run, dataset)}
     train_s = 0.0
@@ -71,7 +71,7 @@ def train_reference(
 def held_out_loss(model: StageModule, run: RunSpec, dataset: Sampler) -> float:
     """Return the mean validation loss in nats per token."""
     count = pipeline_of(run).evaluation_microbatches
-    row_losses = stage_objective(run, model).losses
+    row_losses = objective_kind(run).stage(model).losses
     return (
         sum(_loss(row_losses, dataset.held_out_batch(index)).item() for index in range(count))
         / count

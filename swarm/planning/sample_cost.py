@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
-from murmura.protocols.run.training import REFERENCE_WORK
 
 
 def mean_tokens(run: RunSpec) -> float:
@@ -15,10 +14,7 @@ def mean_tokens(run: RunSpec) -> float:
 
 def work_tokens(run: RunSpec, *, staged: bool) -> float:
     """Return the computation of a sample and its share of the rehearsal, in trained tokens."""
-    if run.teaches_preferences:
-        return REFERENCE_WORK * mean_tokens(run)
-    rehearsal = run.training.rehearsal
-    return mean_tokens(run) + (rehearsal.work_tokens(staged=staged) if rehearsal else 0.0)
+    return run.objective.work_tokens(mean_tokens(run), staged=staged)
 
 
 def token_flops(model: Transformer) -> float:

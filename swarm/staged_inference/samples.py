@@ -21,7 +21,6 @@ from murmura.protocols.shown import shown
 from murmura.protocols.staged_inference.route import GenerationError
 from murmura.protocols.validation import Validation
 from murmura.swarm.answers import general
-from murmura.swarm.answers.exam import Exam, if_possible
 from murmura.swarm.answers.subject import Reading, Subject
 from murmura.swarm.data.corpus.split import as_corpus
 from murmura.swarm.data.sequences import RunText
@@ -32,6 +31,7 @@ from murmura.swarm.inference.sampling import Sampling
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.learner.preview import chat_format_of, prompt_of
 from murmura.swarm.learner.sample import write_sample
+from murmura.swarm.objectives.exam import Exam, if_possible
 from murmura.swarm.planning.watching import SAMPLE_SHARE
 from murmura.swarm.staged_inference.asking import ROWS, ask_stages
 from murmura.swarm.staged_inference.client import GenerationClient

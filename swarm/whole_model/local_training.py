@@ -16,7 +16,6 @@ from murmura.protocols.run.overfitting import rival_of
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.validation import Validation
-from murmura.swarm.answers.exam import if_possible
 from murmura.swarm.answers.final import FinalScore
 from murmura.swarm.answers.subject import Subject
 from murmura.swarm.data.corpus.split import as_corpus
@@ -33,6 +32,7 @@ from murmura.swarm.learner.task import Batches, Evaluation, Task, task_of
 from murmura.swarm.learner.throughput import RecentBatches
 from murmura.swarm.learner.workers.opening import idle_gpus, open_learner
 from murmura.swarm.mode import Progress, RunContext
+from murmura.swarm.objectives.exam import if_possible
 from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
 from murmura.swarm.state.initial import StartMisfitError
 from murmura.swarm.whole_model.out_of_memory import memory_problem

@@ -164,7 +164,7 @@ def dataset_options(function: F) -> F:
         "--prompt-column",
         multiple=True,
         metavar="NAME",
-        help="Column with the user's message. Repeat it to join several columns.",
+        help="Column with the user's message, by name or number. Repeat it to join several columns.",
     )
     return text_options(prompt(function))
 

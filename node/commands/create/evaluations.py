@@ -59,8 +59,7 @@ def _affordable(choices: Choices, found: Findings, design: Design) -> float:
     model = found.model
     forward = 2 * (model.active_parameters if model else design.trained_parameters)
     training = token_flops(model) if model else 3 * forward
-    if found.data.teach == "preferences":
-        forward *= 2  # with the reference's
+    forward *= found.data.objective.forward_passes
     samples = design.work.steps * design.work.batch
     tokens = samples * found.data.work_tokens(staged=bool(choices.stages))
     return affordable_samples(tokens * training, found.data.sequence_tokens * forward)

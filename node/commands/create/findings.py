@@ -6,7 +6,8 @@ from dataclasses import dataclass
 
 from murmura.node.commands.create.founder import FounderMachine
 from murmura.protocols.run import HuggingFaceSpec
-from murmura.protocols.run.training import REFERENCE_WORK, Goal, RehearsalSpec
+from murmura.protocols.run.objective import Objective, objective_of
+from murmura.protocols.run.training import Goal, RehearsalSpec, TrainingSpec
 from murmura.swarm.planning.tables import Table
 
 
@@ -32,12 +33,13 @@ class Dataset:
     def sequence_tokens(self) -> float:
         return self.tokens / self.sequences
 
+    @property
+    def objective(self) -> Objective:
+        return objective_of(TrainingSpec(teach=self.teach, rehearsal=self.rehearsal))
+
     def work_tokens(self, *, staged: bool) -> float:
         """Return the computation of a sample and its share of the rehearsal, in trained tokens."""
-        if self.teach == "preferences":
-            return REFERENCE_WORK * self.sequence_tokens
-        rehearsed = self.rehearsal.work_tokens(staged=staged) if self.rehearsal else 0.0
-        return self.sequence_tokens + rehearsed
+        return self.objective.work_tokens(self.sequence_tokens, staged=staged)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

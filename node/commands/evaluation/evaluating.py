@@ -92,7 +92,7 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
         bits = base_bits_of(tuned.path)
         del model, tuned  # so that one model at a time is in memory
         gc.collect()
-        if run and (run.teaches_preferences or run.model.adapters):
+        if run and (run.objective.has_relative_score or run.model.adapters):
             untuned = models.open_reference(run, base, stops, request.device)
         else:
             untuned = models.open_base(base, stops, request.device, bits)

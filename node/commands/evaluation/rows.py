@@ -90,7 +90,7 @@ def file_rows(
 
 def _as_pairs(files: LocalFiles, run: RunSpec | None) -> LocalFiles | None:
     """A model that has learned to imitate answers is asked for the chosen ones instead."""
-    if (files.columns and files.columns.answer) or (run and not run.teaches_preferences):
+    if (files.columns and files.columns.answer) or (run and not run.objective.reads_pairs):
         return None
     return with_pairs(files)
 

@@ -202,7 +202,7 @@ def _score_lines(answers: Answers, run: RunSpec, model: str) -> Iterator[str]:
 def _protection(run: RunSpec) -> str:
     """Advise the user of `train`. One who has joined cannot change the run."""
     option = "--rehearse"
-    if run.teaches_preferences or run.training.rehearsal:
+    if run.objective.has_reference:
         option = f"--learning-rate {run.optimizer.lr / 3:.1g}"
     return f" If you need it, repeat this command with `{option} --start-over`."
 

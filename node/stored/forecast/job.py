@@ -78,8 +78,7 @@ def _validation_share(run: RunSpec, nodes: int) -> float:
     count = 1 + math.ceil(steps / training.evaluate_every)
     count += watching.repeated_evaluations(members, staged=staged)
     validated = count * training.evaluation_samples * mean_tokens(run)
-    if run.teaches_preferences:
-        validated *= 2  # the reference reads them too
+    validated *= run.objective.forward_passes
     return _forward_share(run, model, validated, staged=staged)
 
 

@@ -61,7 +61,7 @@ def with_own_files(run: RunSpec, config: NodeConfig, folder: Path) -> RunSpec:
         files = stored
     files = LocalFiles(**_keys(files or data) | {"pattern": place})
     needs_task = (is_new and not has_run_file) or (has_columns and reader > Reader.DIALECTS)
-    if needs_task and data.chat and not run.teaches_preferences:
+    if needs_task and data.chat and not run.objective.reads_pairs:
         from murmura.swarm.data.tasks.settling import with_certain_task
 
         files = with_certain_task(files)

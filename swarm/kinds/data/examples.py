@@ -43,7 +43,7 @@ class ExamplesKind(DataKind[ExamplesSpec]):
 class OwnDataKind(DataKind[OwnDataSpec]):
     def open(self, run: RunSpec, reading: Reading) -> Corpus:
         data = replace(self.spec, pattern=reading.path or self.spec.pattern)
-        if run.teaches_preferences and data.pattern and names_any(data.pattern):
+        if run.objective.reads_pairs and data.pattern and names_any(data.pattern):
             if (paired := with_pairs(data)) is None:
                 raise DataError(
                     "this run teaches preferences, so your data needs the columns 'chosen' and 'rejected'"

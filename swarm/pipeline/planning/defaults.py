@@ -54,7 +54,7 @@ def _copy_keys(work: Workload) -> Table:
 
 
 def _compressed(run: RunSpec) -> RunSpec:
-    if run.teaches_preferences:  # DPO subtracts two similar gradients
+    if not run.objective.tolerates_int4:
         return run
     return replace(run, table=replace(run.settings(PipelineSpec), activations="int4"))
 

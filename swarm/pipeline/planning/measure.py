@@ -72,7 +72,7 @@ def _microbatch(hosted: HostedStage) -> Callable[[], object]:
     """Return a function that runs one microbatch's forward and backward passes at a stage."""
     run = hosted.run
     stage = hosted.stage
-    length = pipeline_of(run).length_max if run.teaches_preferences else 0
+    length = run.objective.staged_parts * run.model.context
     x = _random(input_spec(run, stage, 1, length))
     if hosted.is_last:
         targets = _random(target_spec(run, 1, length))

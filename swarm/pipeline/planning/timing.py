@@ -109,10 +109,7 @@ def _tensor_bytes(run: RunSpec) -> int:
     if pipeline_of(run).stages == 1:
         return 0
     length = round(run.data.example_tokens or 0) if run.has_examples else 0
-    if run.teaches_preferences:
-        length *= 2  # with the reference's activations
-    if rehearsal := run.training.rehearsal:
-        length = (length or run.model.context) + round(rehearsal.share * rehearsal.staged_tokens)
+    length = run.objective.staged_tokens(length or run.model.context)
     return sum(spec.byte_count for spec in as_sent(run, output_spec(run, 0, 1, length)))
 
 

@@ -39,8 +39,8 @@ from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import exact_cos, learning_rate
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.models.contract import StageModule
+from murmura.swarm.objectives.registry import objective_kind
 from murmura.swarm.pipeline.stage.activations import KeptForwards
-from murmura.swarm.pipeline.stage.objective import stage_objective
 from murmura.swarm.pipeline.stage.sample import joined_sample, sample_of
 from murmura.swarm.pipeline.transfer.shapes import microbatches_of
 
@@ -99,7 +99,7 @@ class HostedStage(HostedModule):
         module = build_stage(pipeline.model, pipeline.stages, stage, run.seed, pipeline.layers)
         module.sequence_weight = 1 / pipeline.sequences
         super().__init__(module, pipeline.optimizer, device=device, apart=device != "cpu")
-        self._objective = stage_objective(run, module)
+        self._objective = objective_kind(run).stage(module)
 
     def retrying(self, call: Callable[[], Result]) -> Result:
         """Run a call, retrying with less memory whenever it runs out, as long as that is possible."""

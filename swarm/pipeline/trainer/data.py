@@ -7,15 +7,12 @@ from typing import TypeVar
 
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec, TextSpec
-from murmura.swarm.data.corpus.split import as_corpus
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.sampler import Dataset
 from murmura.swarm.data.sequences import Batching, RunText, Sampler
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.kinds.opening import open_text
-from murmura.swarm.preferences.rows import PairedExamples, StagedPairs
-from murmura.swarm.rehearsal.staged_batches import RehearsingSampler
-from murmura.swarm.rehearsal.variation import varied_examples
+from murmura.swarm.objectives.registry import objective_kind
 
 DatasetT = TypeVar("DatasetT", bound=Dataset)
 
@@ -63,10 +60,7 @@ def microbatches_over(text: RunText, run: RunSpec, path: str = "") -> Sampler:
         microbatches=pipeline.microbatches,
         evaluation_samples=run.training.evaluation_samples,
     )
-    if run.teaches_preferences:
-        return StagedPairs(PairedExamples(as_corpus(text)).sampler(batching))
     try:
-        sampler = (varied_examples(run, text) or text).sampler(batching)
+        return objective_kind(run).staged_sampler(text, batching)
     except DataError as error:
         raise DataError(f"the text at {path or pipeline.data.pattern}: {error}") from error
-    return RehearsingSampler(run, sampler, batching) if run.training.rehearsal else sampler

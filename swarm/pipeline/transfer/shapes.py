@@ -9,10 +9,10 @@ from __future__ import annotations
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.boundary import encoded_specs
-from murmura.protocols.pipeline.settings import PAIR_PARTS, pipeline_of
+from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.models.cut import Cut, cut_for
-from murmura.swarm.rehearsal.layout import Layout
+from murmura.swarm.objectives.registry import objective_kind
 
 
 def stage_cut(run: RunSpec, stage: int) -> Cut:
@@ -58,12 +58,7 @@ def target_spec(run: RunSpec, microbatches: int, length: int = 0) -> TensorSpec:
 
 def has_length(run: RunSpec, length: int) -> bool:
     """Tell whether a call may state this length."""
-    if run.teaches_preferences:
-        positions, rest = divmod(length or run.model.context, PAIR_PARTS)
-        return not rest and positions <= run.model.context
-    if run.training.rehearsal and Layout(run).parts(length):
-        return True
-    return length <= (run.example_tokens_max if run.has_examples else 0)
+    return objective_kind(run).has_staged_length(length)
 
 
 def microbatches_of(run: RunSpec, sequences: int) -> int:

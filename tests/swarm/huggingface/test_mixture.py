@@ -12,7 +12,8 @@ from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.huggingface.mixture import Balance
 from murmura.swarm.huggingface.opening import check_config
 from murmura.swarm.kinds.models.registry import build_stage
-from murmura.swarm.learner.batch import sequence_losses, tensors_of
+from murmura.swarm.learner.batch import tensors_of
+from murmura.swarm.objectives.next_token import sequence_losses
 from murmura.swarm.pipeline.trainer.data import load_dataset
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.huggingface.families import write_family

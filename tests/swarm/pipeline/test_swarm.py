@@ -16,9 +16,9 @@ from murmura.protocols.pipeline.messages import Accept, Accepted, Records, Reduc
 from murmura.protocols.run import AdamWSpec, RunSpec
 from murmura.protocols.state_calls import StateCall
 from murmura.swarm.export.single_file import load_model
+from murmura.swarm.objectives import next_token
 from murmura.swarm.pipeline.export import export_run
 from murmura.swarm.pipeline.reference import parameter_difference
-from murmura.swarm.pipeline.stage import objective
 from murmura.swarm.state.snapshot import Snapshot
 from testkit import virtual_time
 from testkit.swarm.pipeline.small_swarm import (
@@ -361,8 +361,8 @@ def test_numbers_that_diverge_honestly_blame_nobody_and_lose_nothing(
     monkeypatch: pytest.MonkeyPatch, rate: float, loss: float
 ) -> None:
     """A record cannot hold that loss, and float32 cannot hold that rate."""
-    losses = objective.sequence_losses
-    monkeypatch.setattr(objective, "sequence_losses", lambda *args: losses(*args) + loss)
+    losses = next_token.sequence_losses
+    monkeypatch.setattr(next_token, "sequence_losses", lambda *args: losses(*args) + loss)
 
     async def main() -> None:
         async with open_swarm(with_rate(rate)) as swarm:

@@ -10,10 +10,10 @@ from murmura.node.stored.members import known_members
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.answers import Answers, Score
 from murmura.protocols.evidence import LossChange
-from murmura.swarm.answers import exam
 from murmura.swarm.data.corpus.split import keys_digest
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import Evaluation
+from murmura.swarm.objectives import next_token
 from murmura.swarm.routed import training
 from murmura.swarm.whole_model.local_training import LocalTraining
 from testkit.node.losses import EXPLODED, inject_loss
@@ -191,6 +191,6 @@ def test_a_step_that_is_better_beyond_the_noise_is_published_and_scored_once(
         assert ann.store.path(card).read_bytes().endswith(parameters)
 
     monkeypatch.setattr(LocalTraining, "score_answers", score)
-    monkeypatch.setattr(exam, "loss_change", lambda *_: LossChange(1.0, 2.0, noise))
+    monkeypatch.setattr(next_token, "loss_change", lambda *_: LossChange(1.0, 2.0, noise))
     monkeypatch.setattr(Learner, "evaluate", evaluate)
     play(script, teach="skill", evaluate_every=2)

@@ -6,23 +6,18 @@ import logging
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
 from murmura.protocols.answers import Answers, Earlier, GeneralScore, with_general
-from murmura.protocols.evidence import loss_change
 from murmura.protocols.run import RunSpec
 from murmura.protocols.staged_inference.route import GenerationError
 from murmura.swarm.answers import general
-from murmura.swarm.answers.pairs import leads_of, preference_losses, sampled_pairs
-from murmura.swarm.answers.sampled import deadline_after, sampled_answers
+from murmura.swarm.answers.sampled import deadline_after
 from murmura.swarm.answers.subject import Subject
-from murmura.swarm.data.corpus.samplers import count_targets
-from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.objectives.base import Scoring
+from murmura.swarm.objectives.registry import objective_kind
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
-
-if TYPE_CHECKING:
-    from tokenizers import Tokenizer
 
 log = logging.getLogger(__name__)
 
@@ -34,12 +29,9 @@ Result = TypeVar("Result")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Exam:
+class Exam(Scoring):
     run: RunSpec
-    corpus: Corpus
-    tokenizer: Tokenizer
     context: int
-    untuned: Subject | None
     training_s: float
     """Rows beyond the required ones get a share of this time."""
 
@@ -48,7 +40,7 @@ class Exam:
         try:
             answers = self._own_rows(model, step)
         except _FAILURES as error:  # a stage may lack its pretrained weights
-            if self.untuned is None or self.run.teaches_preferences:
+            if self.untuned is None or self.run.objective.has_relative_score:
                 raise
             log.warning("the model before tuning is not scored: %s", error)
             return replace(self, untuned=None).score(model, step)
@@ -67,44 +59,13 @@ class Exam:
         """Compare the checkpoint of `step` with the final model, row by row."""
         # The first rows have selected the checkpoint, so they favour it.
         chosen = self.corpus.validation[-_COMPARED_ROWS:]
-        if self.run.teaches_preferences:
-            assert self.untuned is not None
-            pairs = list(map(self.corpus.read_pair, chosen))
-            reference = leads_of(pairs, self.untuned.read)
-            old, new = (
-                preference_losses(self.run.training.beta, reference, leads_of(pairs, model.read))
-                for model in (earlier, final)
-            )
-            change = loss_change(old, new, len(pairs))
-            return Earlier(step=step, rows=len(pairs), loss=change) if change else None
-        rows = list(map(self.corpus.read, chosen))
-        readings = earlier.read(rows), final.read(rows)
-        old, new = ([reading.nats for reading in each] for each in readings)
-        exact, final_exact = (sum(bool(reading.is_exact) for reading in each) for each in readings)
-        change = loss_change(old, new, sum(map(count_targets, rows)))
-        if change is None:
-            return None
-        return Earlier(step=step, rows=len(rows), loss=change, has_fewer_right=exact < final_exact)
+        return objective_kind(self.run).compare(
+            self, chosen, earlier=earlier, final=final, step=step
+        )
 
     def _own_rows(self, model: Subject, step: int) -> Answers | None:
         deadline_s = deadline_after(self.training_s)
-        if self.run.teaches_preferences:
-            assert self.untuned is not None
-            before = self.untuned.read
-            return sampled_pairs(
-                self.corpus, before=before, after=model.read, step=step, deadline_s=deadline_s
-            )
-        assert self.run.data.chat is not None
-        return sampled_answers(
-            self.corpus,
-            self.tokenizer,
-            self.run.data.chat,
-            before=self.untuned,
-            after=model,
-            are_facts=self.run.teaches_facts,
-            step=step,
-            deadline_s=deadline_s,
-        )
+        return objective_kind(self.run).score(self, model, step=step, deadline_s=deadline_s)
 
     def _general(self, model: Subject, seconds: float) -> GeneralScore | None:
         if not (seconds and self.untuned and (chat := self.run.data.chat)):
