@@ -13,7 +13,7 @@ from murmura.swarm.answers.questions import Question
 from murmura.swarm.answers.results import marked_result
 from murmura.swarm.answers.subject import Reading, Subject
 from murmura.swarm.answers.words import words_of
-from murmura.swarm.data.tasks.kinds import are_classes
+from murmura.swarm.data.tasks.kinds import are_classes, are_short
 
 _SHORT_WORDS: Final = 5
 
@@ -26,11 +26,14 @@ class Mark:
 
 def kind_of(questions: Sequence[Question]) -> AnswerKind:
     """Classify a skill by its stored task, or without one by a sample of its rows."""
-    if any(question.labels for question in questions):
+    stored = {question.labels for question in questions}
+    expected = [question.expected for question in questions]
+    # An amendment may have replaced the labels with other data.
+    if "several" in stored or ("one" in stored and are_short(expected)):
         return "labels"
     is_plain = not any(question.alternatives for question in questions)
     has_same_reasoning = 2 * len({question.answer for question in questions}) <= len(questions)
-    if is_plain and has_same_reasoning and are_classes([q.expected for q in questions]):
+    if is_plain and has_same_reasoning and are_classes(expected):
         return "labels"
     return "checkable" if 2 * sum(map(_is_checkable, questions)) > len(questions) else "free-form"
 

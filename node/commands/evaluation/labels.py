@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from murmura.swarm.data.tasks.kinds import are_classes
+from murmura.swarm.data.tasks.kinds import are_classes, are_short
 
 _CONFUSIONS_MAX: Final = 5
 
@@ -14,7 +14,8 @@ _CONFUSIONS_MAX: Final = 5
 def label_scores(rows: Sequence[Mapping[str, Any]], *, has_labels: bool = False) -> dict[str, Any]:
     """Return each split's majority class and commonest confusions; nothing unless rows share labels."""
     labels = [row["expected"] for row in rows]
-    if len(set(labels)) < 2 or not (has_labels or are_classes(labels)):
+    are_labels = are_short(labels) if has_labels else are_classes(labels)
+    if len(set(labels)) < 2 or not are_labels:
         return {}
     splits = dict.fromkeys(row["split"] for row in rows)
     return {split: _score([row for row in rows if row["split"] == split]) for split in splits}

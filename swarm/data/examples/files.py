@@ -127,7 +127,7 @@ def _shape(stream: io.TextIOWrapper, layouts: Layouts, reader: Reader, form: str
     if shape is None or not layouts.is_required or layouts.of_header(shape.all_names):
         return shape
     # Beside tables of the task, one that lacks its columns must not become plain text.
-    if form == "csv" or (layouts.named and shape.delimiter == "\t"):
+    if form == "csv" or (len(layouts.named) > 1 and shape.delimiter == "\t"):
         raise layouts.mismatch(shape.names)
     return None
 

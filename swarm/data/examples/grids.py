@@ -34,8 +34,8 @@ def csv_rows(
 ) -> Iterator[Row]:
     """Yield the rows of delimited text, and add each of its lines to `uses`."""
     lines = Lines(stream)
-    body = islice(enumerate(lines, 1), shape.start + shape.has_header, None)
-    uses.update({LineUse.TITLE: shape.start, LineUse.HEADER: int(shape.has_header)})
+    body = islice(enumerate(lines, 1), shape.start + shape.header_lines, None)
+    uses.update({LineUse.TITLE: shape.start, LineUse.HEADER: shape.header_lines})
     first_problem = ""
     rows = malformed = 0
     for record in records(body, shape.delimiter, shape.quoting):
@@ -99,7 +99,7 @@ def _excess(record: Cells, shape: Shape) -> str:
         return ""
     return (
         f"has {len(record.texts)} cells in line {record.line}, but {shape.width} in its"
-        f" {'header' if shape.has_header else 'first row'}:"
+        f" {'header' if shape.header_lines else 'first row'}:"
         f" put quotes around text that contains {shape.delimiter!r}"
     )
 

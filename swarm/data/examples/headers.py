@@ -18,6 +18,7 @@ _SENTENCE_END: Final = re.compile(r"[.!?\u3002\uff01\uff1f][\"']?\Z")
 _COMMON_NAME: Final = re.compile(
     r"(?i)(id|text|sentence|label|class|category|title|source|target|question|answer)s?\d?"
 )
+_STRONG: Final = 2
 _CONCLUSIVE: Final = 3
 """The evidence of a word above numbers, or against a name that recurs in its column."""
 
@@ -76,7 +77,7 @@ def is_header(first: Sequence[str], below: Sequence[list[str]], layouts: Layouts
         for index, cell in enumerate(cells)
         if cell
     )
-    return evidence >= (_CONCLUSIVE if layouts.is_numbered else 0)
+    return evidence >= (_STRONG if layouts.is_numbered else 0)
 
 
 def _evidence(cell: str, values: Sequence[str]) -> int:
@@ -87,10 +88,10 @@ def _evidence(cell: str, values: Sequence[str]) -> int:
     if _COMMON_NAME.fullmatch(cell) or sum(map(is_number, values)) > 0.95 * len(values):
         return _CONCLUSIVE
     if not _may_be_name(cell):
-        return -2
+        return -_STRONG
     all_recur = min(counts.values(), default=0) > 1
     are_sentences = sum(map(_may_be_name, values)) < 0.1 * len(values)
-    return 2 if all_recur else int(are_sentences)
+    return _STRONG if all_recur else int(are_sentences)
 
 
 def _may_be_name(cell: str) -> bool:

@@ -9,7 +9,7 @@ import csv
 import re
 import statistics
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Final, NamedTuple, TextIO
@@ -54,7 +54,7 @@ class Shape:
     names: tuple[str, ...]
     width: int
     """Includes the last columns if their header cells are empty."""
-    has_header: bool = True
+    header_lines: int = 1
     quoting: Quoting = "csv"
 
     @property
@@ -77,7 +77,7 @@ def table_shape(stream: TextIO, layouts: Layouts) -> Shape | None:
         return None
     candidates = _candidates(head)
     rows = [candidate.cells for candidate in candidates]
-    first = _regular_start(head, layouts)
+    first = _regular_start(head, _delimiters(head, layouts))
     if (index := recognized_header(rows, layouts.by_name)) is not None:
         known = candidates[index]
         is_within_cell = first and first.start <= known.start and first.delimiter != known.delimiter
@@ -91,7 +91,11 @@ def text_shape(stream: TextIO, layouts: Layouts) -> Shape | None:
     head = stream.read(_HEAD_CHARACTERS).split("\n", COMPARED_ROWS)[:COMPARED_ROWS]
     head = [line + "\n" for line in head]
     stream.seek(0)
-    if (first := _regular_start(head, layouts)) is None:
+    lines = [line for line in head[: 2 * HEADER_WITHIN] if line.strip()]
+    frequent = (
+        d for d in _delimiters(head, layouts) if 2 * sum(d in line for line in lines) > len(lines)
+    )
+    if (first := _regular_start(head, frequent)) is None:
         return None
     rows = _rows(head[first.start :], first.delimiter)
     is_named = names_a_task(first.cells, layouts.by_name)
@@ -143,12 +147,12 @@ def _candidates(head: Sequence[str]) -> list[_Candidate]:
     return sorted(found, key=lambda candidate: (candidate.start, -len(candidate.cells)))
 
 
-def _regular_start(head: Sequence[str], layouts: Layouts) -> _Candidate | None:
+def _regular_start(head: Sequence[str], delimiters: Iterable[str]) -> _Candidate | None:
     """Return the first row under the delimiter that gives the most rows the same width."""
     csv.field_size_limit(LINE_MAX)
     best = None
     best_share = 0.0
-    for delimiter in _delimiters(head, layouts):
+    for delimiter in delimiters:
         rows = _rows(head, delimiter)
         widths = Counter(len(row) for row in rows if len(row) > 1)
         if not widths:
@@ -167,10 +171,7 @@ def _regular_start(head: Sequence[str], layouts: Layouts) -> _Candidate | None:
 def _delimiters(head: Sequence[str], layouts: Layouts) -> Iterator[str]:
     lines = [line for line in head if line.strip()]
     symbols = Counter(each for line in lines[:HEADER_WITHIN] for each in _SYMBOLS.findall(line))
-    labels = [word for line in lines if _LABEL.fullmatch(word := line.partition(" ")[0][:100])]
-    do_recur = layouts.is_numbered or _LINES_PER_LABEL * len(set(labels)) <= len(labels)
-    has_labels = do_recur and len(labels) >= _REGULAR_SHARE * len(lines)
-    others = [AFTER_LABEL] if has_labels else []
+    others = [AFTER_LABEL] if _start_with_labels(lines, layouts) else []
     for symbol, _ in symbols.most_common(1):
         if "|" in symbol:  # `|` alone would also split these lines evenly
             yield symbol
@@ -178,6 +179,17 @@ def _delimiters(head: Sequence[str], layouts: Layouts) -> Iterator[str]:
             others.append(symbol)
     start = "".join(lines[:HEADER_WITHIN])
     yield from (delimiter for delimiter in (*DELIMITERS, *others) if delimiter in start)
+
+
+def _start_with_labels(lines: Sequence[str], layouts: Layouts) -> bool:
+    labels: Counter[str] = Counter()
+    exceptions = 0
+    for line in lines:
+        if _LABEL.fullmatch(word := line[:100].partition(" ")[0]):
+            labels[word] += 1
+        elif (exceptions := exceptions + 1) > (1 - _REGULAR_SHARE) * len(lines):
+            return False
+    return layouts.is_numbered or _LINES_PER_LABEL * len(labels) <= labels.total()
 
 
 def _rows(lines: Sequence[str], delimiter: str) -> list[list[str]]:
@@ -215,8 +227,9 @@ def _shape(stream: TextIO, head: Sequence[str], first: _Candidate, layouts: Layo
         start=first.start,
         names=column_names(first.cells),
         width=width,
+        header_lines=1 + "".join(first.cells).rstrip("\n").count("\n"),
         quoting=quoting,
     )
     if is_header(first.cells, _rows(head[first.start :], first.delimiter)[1:], layouts):
         return shape
-    return replace(shape, names=column_numbers(width), has_header=False)
+    return replace(shape, names=column_numbers(width), header_lines=0)

@@ -63,16 +63,16 @@ def task_kind(rows: Rows, columns: ColumnsSpec) -> TaskKind:
     prompts = [messages[-2].content.strip() for messages in turns if messages[1:]]
     answers = [messages[-1].content.strip() for messages in turns if messages[1:]]
     has_reasoning = 2 * sum(bool(messages[-1].reasoning) for messages in turns) > len(turns)
-    has_labels = _are_short(answers) if is_named else _are_labels(prompts, answers)
+    has_labels = are_short(answers) if is_named else _are_labels(prompts, answers)
     return TaskKind.LABELS if has_labels and not has_reasoning else TaskKind.ANSWERS
 
 
 def are_classes(answers: Sequence[str]) -> bool:
     """Tell whether answers are short and recur. This is all that is known without a stored task."""
-    return 2 * len(set(answers)) <= len(answers) and _are_short(answers)
+    return 2 * len(set(answers)) <= len(answers) and are_short(answers)
 
 
-def _are_short(answers: Sequence[str]) -> bool:
+def are_short(answers: Sequence[str]) -> bool:
     return sum(0 < len(answer) <= _LABEL_CHARACTERS_MAX for answer in answers) >= MOST * len(
         answers
     )

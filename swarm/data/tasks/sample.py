@@ -27,6 +27,7 @@ from murmura.swarm.data.parser_process import Parser
 _ROWS_MAX: Final = 2000
 _ROWS_MIN: Final = 8
 _BYTES_MAX: Final = 8 << 20
+_ANY_BYTES: Final = "latin-1"
 _TEXT_FILES_MAX: Final = 64
 """Only the largest files of a collection of documents are searched for tables."""
 
@@ -53,25 +54,30 @@ def _training_rows(spec: ExamplesSpec | LocalFiles, sample: Sample) -> Iterator[
     found = find_files(spec.pattern, spec, Report())
     names = [name for name, split in found.splits.items() if split in (None, "train")]
     tables = {name for name in names if suffix_of(name) in TABLES}
-    texts = heapq.nlargest(
-        _TEXT_FILES_MAX,
-        (name for name in names if name not in tables),
-        key=lambda name: found.paths[name].stat().st_size,
-    )
+    sizes = {name: found.paths[name].stat().st_size for name in names if name not in tables}
+    texts = heapq.nlargest(_TEXT_FILES_MAX, sizes, key=lambda name: sizes[name])
     with Parser() as parser:
-        for name in (*sorted(tables), *texts):
-            for encoding in (spec.encoding, "latin-1"):  # which decodes anything
+        tabular = [name for name in texts if _is_table(found.paths[name], parser, spec)]
+        if 2 * sum(sizes[name] for name in tabular) < sum(sizes[name] for name in texts):
+            tabular = []  # a collection of documents that happens to contain a list
+        for name in (*sorted(tables), *tabular):
+            for encoding in (spec.encoding, _ANY_BYTES):
                 try:
                     for cells in _file_rows(found.paths[name], parser, spec, encoding, found.field):
                         sample.may_be_documents &= name not in tables
                         yield cells
                 except EncodingError as error:
-                    if len(names) == 1 or found.splits[name] or name in tables:
-                        sample.encoding_problem = f"{name} {error}"
-                        continue
+                    sample.encoding_problem = f"{name} {error}"
+                    continue
                 except UnreadableError:
                     pass
                 break
+
+
+def _is_table(path: Path, parser: Parser, spec: ExamplesSpec | LocalFiles) -> bool:
+    with suppress(UnreadableError):
+        return any(_file_rows(path, parser, spec, spec.encoding or _ANY_BYTES, ""))
+    return False
 
 
 def _file_rows(

@@ -24,9 +24,11 @@ def sampled(files: Files) -> tuple[Files, Sample]:
     sample = sample_of(files)
     header = header_of(sample.rows)
     by_number = dict(zip(column_numbers(len(header)), header, strict=True))
+    if set(Layouts(files.column, files.columns or ColumnsSpec()).named) <= set(header):
+        by_number = {}  # the names may be numbers themselves
 
     def name_of(column: str) -> str:
-        return column if column in header else by_number.get(column, column)
+        return by_number.get(column, column)
 
     if files.column:
         return replace(files, column=name_of(files.column)), Sample()

@@ -169,7 +169,7 @@ def test_columns_go_by_number_with_or_without_a_header(tmp_path, header):
     path = write(tmp_path / "mail.csv", quoted(header + labelled(10)))
     assert Reading(path, prompt_column=("1",), answer_column="2").rows == labelled(10)
     assert Reading(path, answer_column="2").rows == labelled(10)
-    assert Reading(path, column="1").records[0].example.text == sentence(0)
+    assert Reading(path, column="2").records[0].example.text == "refund"
 
 
 def test_a_label_may_end_at_a_space(tmp_path):
@@ -184,6 +184,18 @@ def test_regular_prose_is_no_table(tmp_path, line):
     text = "\n".join(map(line.format, range(30)))
     found = Reading(write(tmp_path / "letter.txt", text))
     assert ([record.example.text for record in found.records], found.warnings) == ([text], [])
+
+
+def test_a_small_table_among_documents_sets_no_task(tmp_path):
+    write(tmp_path / "list.txt", literal(labelled(10)))
+    write(tmp_path / "letter.txt", " ".join(map(sentence, range(30))))
+    found = Reading(tmp_path)
+    assert (found.kind, len(found.records), found.warnings) == (TaskKind.TEXT, 2, [])
+
+
+def test_a_name_may_have_a_line_break(tmp_path):
+    path = write(tmp_path / "mail.csv", quoted([("The\nmail", "label"), *labelled(10)]))
+    assert Reading(path).rows == labelled(10)
 
 
 def test_every_line_is_accounted_for(tmp_path):
