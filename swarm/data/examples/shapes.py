@@ -78,7 +78,8 @@ def table_shape(stream: TextIO, layouts: Layouts) -> Shape | None:
     candidates = _candidates(head)
     rows = [candidate.cells for candidate in candidates]
     first = _regular_start(head, _delimiters(head, layouts))
-    if (index := recognized_header(rows, layouts.by_name)) is not None:
+    is_settled = first and names_a_task(first.cells, layouts.by_name)
+    if not is_settled and (index := recognized_header(rows, layouts.by_name)) is not None:
         known = candidates[index]
         is_within_cell = first and first.start <= known.start and first.delimiter != known.delimiter
         if names_a_task(known.cells, layouts.by_name) or not is_within_cell:
