@@ -64,7 +64,10 @@ class GoalGuess:
         if not (self._is_table and 0 < len(self._rows) <= ROWS_PER_ANSWER_MAX * len(self._answers)):
             return "skill"
         questions = without_boilerplate([prompt for prompt, _ in self._rows])
-        instructions = sum(map(self._is_instruction, questions))
+        instructions = sum(
+            self._is_instruction(question) or (question != prompt and bool(_TASK.match(prompt)))
+            for question, (prompt, _) in zip(questions, self._rows, strict=True)
+        )
         if instructions >= _INSTRUCTION_SHARE * len(questions):
             return "skill"
         facts = sum(

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import csv
 import re
-from collections.abc import Iterable, Iterator
-from typing import Final, Literal, NamedTuple, TypeAlias
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 from murmura.swarm.data.errors import UnreadableError
 
@@ -15,8 +15,13 @@ AFTER_LABEL: Final = " "
 """As a delimiter, only the first space of a line counts."""
 _QUOTED: Final = re.compile(r'\s*+"((?:[^"]|"")*+)"\s*')
 
-Quoting: TypeAlias = Literal["csv", "cells", "none"]
-"""Quotes may enclose delimiters and line breaks, or only the text of a cell, or they are text."""
+Quoting: TypeAlias = Literal["csv", "backslashes", "apostrophes", "cells", "none"]
+"""With `cells`, quotes enclose no delimiter or line break. With `none`, they are text."""
+_CSV_OPTIONS: Final[dict[Quoting, dict[str, Any]]] = {
+    "csv": {},
+    "backslashes": {"escapechar": "\\"},
+    "apostrophes": {"quotechar": "'"},
+}
 
 
 class Cells(NamedTuple):
@@ -37,12 +42,27 @@ def split_literally(line: str, delimiter: str) -> list[str]:
     return line.rstrip("\n").split(delimiter, 1 if delimiter == AFTER_LABEL else -1)
 
 
-def quoting_of(lines: Iterable[str], delimiter: str, width: int) -> Quoting:
-    """Tell how a table with `width` columns uses quotes. Many writers of TSV do not escape them."""
+def split_rows(
+    lines: Iterable[str], delimiter: str, quoting: Quoting, *, strict: bool = False
+) -> Iterator[list[str]]:
+    """Raises csv.Error."""
+    options = _CSV_OPTIONS.get(quoting, {})
+    return csv.reader(lines, delimiter=delimiter, skipinitialspace=True, strict=strict, **options)
+
+
+def quoting_of(head: Sequence[str], lines: Iterable[str], delimiter: str, width: int) -> Quoting:
+    """Tell how a table with `width` columns uses quotes. Many writers of TSV do not escape them.
+
+    Args:
+      head: its first lines, from the header on.
+      lines: all of its lines.
+    """
     if delimiter not in DELIMITERS:
         return "none"
-    if delimiter in ",;" or width < 2:
+    if width < 2:
         return "csv"
+    if delimiter in ",;":
+        return next((each for each in _CSV_OPTIONS if _is_regular(head, delimiter, each)), "csv")
     fragments = enclosed = stray = 0
     for line in lines:
         if '"' not in line:
@@ -62,12 +82,23 @@ def quoting_of(lines: Iterable[str], delimiter: str, width: int) -> Quoting:
 
 def records(lines: Iterable[tuple[int, str]], delimiter: str, quoting: Quoting) -> Iterator[Cells]:
     """Yield the records of numbered lines. Raises UnreadableError."""
-    if quoting == "csv":
-        yield from _csv_records(lines, delimiter)
+    if quoting in _CSV_OPTIONS:
+        yield from _csv_records(lines, delimiter, quoting)
         return
     for number, line in lines:
         cells = split_literally(line, delimiter)
         yield Cells(number, cells if quoting == "none" else list(map(_unquoted, cells)))
+
+
+def _is_regular(head: Sequence[str], delimiter: str, quoting: Quoting) -> bool:
+    """Tell whether all rows are valid, and none is wider than the first."""
+    lines = iter(head)
+    widths = map(len, filter(None, split_rows(lines, delimiter, quoting, strict=True)))
+    try:
+        first = next(widths, 0)
+        return all(width <= first for width in widths)
+    except csv.Error:
+        return next(lines, None) is None  # the head may end within a cell
 
 
 def _unquoted(cell: str) -> str:
@@ -75,7 +106,9 @@ def _unquoted(cell: str) -> str:
     return quoted[1].replace('""', '"') if quoted else cell
 
 
-def _csv_records(lines: Iterable[tuple[int, str]], delimiter: str) -> Iterator[Cells]:
+def _csv_records(
+    lines: Iterable[tuple[int, str]], delimiter: str, quoting: Quoting
+) -> Iterator[Cells]:
     current: list[tuple[int, str]] = []
 
     def feed() -> Iterator[str]:
@@ -84,7 +117,7 @@ def _csv_records(lines: Iterable[tuple[int, str]], delimiter: str) -> Iterator[C
                 current.append((number, line))
             yield line
 
-    reader = csv.reader(feed(), delimiter=delimiter, skipinitialspace=True, strict=True)
+    reader = split_rows(feed(), delimiter, quoting, strict=True)
     while True:
         current.clear()
         try:

@@ -28,6 +28,8 @@ def json_rows(stream: TextIO, layouts: Layouts, reader: Reader = Reader.DIALECTS
         problem = str(error) if transposes else ""
     else:
         is_alone = not scanner.peek()
+        if is_alone and reader >= Reader.SHAPES and _has_rows_by_id(first, layouts):
+            first = {str(number): row for number, row in enumerate(first.values())}
         if is_alone and transposes and (rows := _transposed(first, layouts)):
             yield from (Row(cells, f"row {number}") for number, cells in enumerate(rows, 1))
             return
@@ -41,6 +43,15 @@ def json_rows(stream: TextIO, layouts: Layouts, reader: Reader = Reader.DIALECTS
     while scanner.peek():
         position = f"line {scanner.line}"
         yield from (Row(cells, position) for cells in _cells(scanner.value(), reader))
+
+
+def _has_rows_by_id(value: Any, layouts: Layouts) -> bool:
+    """An object of objects may hold rows or columns. A table is longer than it is wide."""
+    if not (isinstance(value, dict) and all(isinstance(row, dict) for row in value.values())):
+        return False
+    inner = {key for row in value.values() for key in row}
+    is_index = all(key.isdecimal() for key in inner)
+    return len(value) > len(inner) and not (is_index or layouts.of_row(value))
 
 
 def _transposed(value: Any, layouts: Layouts) -> list[dict[str, Any]]:

@@ -21,6 +21,7 @@ from murmura.swarm.data.examples.delimited import (
     quoting_of,
     split_line,
     split_literally,
+    split_rows,
 )
 from murmura.swarm.data.examples.headers import (
     COMPARED_ROWS,
@@ -196,10 +197,11 @@ def _start_with_labels(lines: Sequence[str], layouts: Layouts) -> bool:
 def _rows(lines: Sequence[str], delimiter: str) -> list[list[str]]:
     """Split lines into rows that are not blank, with or without regard to quotes."""
     literal = [split_literally(line, delimiter) for line in lines if line.strip()]
-    if not literal or quoting_of(lines, delimiter, statistics.mode(map(len, literal))) == "none":
+    width = statistics.mode(map(len, literal)) if literal else 0
+    if (quoting := quoting_of(lines, lines, delimiter, width)) == "none":
         return literal
     try:
-        return [row for row in csv.reader(lines, delimiter=delimiter, skipinitialspace=True) if row]
+        return [row for row in split_rows(lines, delimiter, quoting) if row]
     except csv.Error:
         return literal
 
@@ -221,7 +223,8 @@ def _is_wide(cells: Sequence[str]) -> bool:
 
 def _shape(stream: TextIO, head: Sequence[str], first: _Candidate, layouts: Layouts) -> Shape:
     width = len(first.cells)
-    quoting = quoting_of(iter(lambda: stream.readline(LINE_MAX), ""), first.delimiter, width)
+    lines = iter(lambda: stream.readline(LINE_MAX), "")
+    quoting = quoting_of(head[first.start :], lines, first.delimiter, width)
     stream.seek(0)
     shape = Shape(
         delimiter=first.delimiter,

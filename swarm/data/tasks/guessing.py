@@ -24,6 +24,7 @@ _DOCUMENT_BYTES: Final = 500
 """Beside longer texts, a category is as likely to be metadata as a label."""
 _INPUTS_MAX: Final = 8
 _CERTAIN_INPUTS_MAX: Final = 3
+_RELATIONS_MAX: Final = 12
 _UNNAMED: Final = ColumnsSpec()
 
 
@@ -138,6 +139,11 @@ def _with_target(columns: Sequence[Column], choices: tuple[str, ...]) -> Task:
         if has_rival and not known[0].is_categorical:
             return _predicting(possible[0], columns, choices, is_certain=False)
         return _predicting(known[0], columns, choices, is_certain=True)
+    if answers := [column for column in columns if column.is_named(names.PERHAPS_ANSWER)]:
+        asked = [column for column in columns if column.is_named(names.INPUT, names.CONTEXT)]
+        task = _predicting(answers[0], asked or columns, choices, is_certain=False)
+        if task.proposed and (asked or not possible):
+            return task
     if possible:
         is_certain = is_short and len(possible) == 1
         return _predicting(possible[0], columns, choices, is_certain=is_certain)
@@ -148,6 +154,9 @@ def _by_values(columns: Sequence[Column], choices: tuple[str, ...], *, is_short:
     """No name tells the target. It is the smallest set of classes, a number, or the second text."""
     candidates = [column for column in _informative(columns) if column.key != "text"]
     classes = [column for column in candidates if column.is_categorical]
+    if sum(column.is_prose and column not in classes for column in candidates) > 1:
+        # Two texts are related in a few ways. Many classes only sort the rows.
+        classes = [c for c in classes if c.distinct <= _RELATIONS_MAX or c.is_numeric]
     if classes:
         target = min(classes, key=lambda column: (column.filled_share < MOST, column.distinct))
         is_unnamed = all(column.name.isdecimal() for column in columns)
@@ -162,6 +171,7 @@ def _by_values(columns: Sequence[Column], choices: tuple[str, ...], *, is_short:
     texts += (column for column in candidates if not column.is_numeric)
     if numbers:
         return _predicting(numbers[0], columns, choices, is_certain=False)
+    texts.sort(key=lambda column: not column.is_named(names.INPUT, names.CONTEXT))
     prose = [column for column in texts if column.is_prose]
     if len(texts) < 2:
         return Task()

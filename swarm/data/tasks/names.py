@@ -10,7 +10,7 @@ from murmura.swarm.data.examples.layout import key_of
 IDENTIFIER: Final = re.compile(r".*id[sx]?\d?|ind(ex)?|unnamed\d*")
 METADATA: Final = re.compile(
     r".*(url|link|path|filename|(?<!candi)date|timestamp|timezone|hash|split|confidence|created)"
-    r"|(created|updated).*|time|year|user(name)?|licen[cs]e|meta(data)?|dump|version|.+count"
+    r"|(created|updated).*|time|year|user(name)?|licen[cs]e|meta(data)?|dump|version|.*count"
 )
 PROVENANCE: Final = re.compile(r"authors?|lang(uage)?|domain|.*location|.+score")
 """Metadata, unless the table has nothing else to predict."""
@@ -20,7 +20,9 @@ RATING: Final = re.compile(
 ORIGIN: Final = re.compile(r"title|headline|(data)?source|dataset|generator|model")
 GROUPING: Final = re.compile(r"(sub)?categor(y|ies)|topic|tags?|.*type|level|difficulty")
 """Beside a question and its answer, these only sort the rows."""
-COMMENTARY: Final = re.compile(r"(exp|.*(expl(anation)?|rationale|solution|distractor))s?\d?")
+COMMENTARY: Final = re.compile(
+    r"(exp|.*(expl(anation)?|rationale|equation|solution|distractor))s?\d?"
+)
 REMARK: Final = re.compile(r".*(answer|comment|note)s?\d?")
 """Commentary on an answer, but the very text that a label describes."""
 
@@ -39,9 +41,10 @@ TARGETS: Final = (
 PERHAPS_LABEL: Final = re.compile(
     "category|categories|topics?|rating|stars|tags?|.+(labels?|sentiment|class)"
 )
+PERHAPS_ANSWER: Final = re.compile(".*(answer|solution|response|reply|output|summary)s?")
 INPUT: Final = re.compile(r"text|question|query|prompt|instruction|input|premise|hypothesis")
 CONTEXT: Final = re.compile(
-    r"body|article|story|paragraphs?|documents?|premise|(sql)?(context|schema)|table|text|content"
+    r"dialog(ue)?|body|article|story|paragraphs?|documents?|premise|(sql)?(context|schema)|table|text|content"
 )
 OPTIONS: Final = re.compile("choices|options|endings")
 OPTION: Final = re.compile(r"(?:option|opt?|choice|answer|ending|sol)([a-j\d])|([a-j])")

@@ -21,7 +21,7 @@ PASSAGE_BYTES: Final = 80
 _PHRASE_BYTES: Final = 12
 _PARSED_CELLS: Final = 50
 _DATE_OR_URL: Final = re.compile(
-    r"https?://\S+|\d{1,4}([-/.])\w{1,3}\1\d{2,4}([ T][\d:.+ APMZ-]+)?"
+    r"https?://\S+|\d\d?:\d\d:[\d.,]+|\d{1,4}([-/.])\w{1,3}\1\d{2,4}([ T][\d:.+ APMZ-]+)?"
     r"|(\w{3},? ){1,2}[\w ]{1,12} \d\d:\d\d:\d\d[\w +-]{0,12}"
 )
 _CODE: Final = re.compile(r"(?a)(?!-?\d*\.\d+\Z)(?=\D*\d)[\w.:#/-]{1,80}")

@@ -73,6 +73,10 @@ def advised(message, index=0):
 DIALECTS = {
     "comma.csv": quoted,
     "semicolon.csv": lambda rows: quoted(rows, delimiter=";").encode("utf-8-sig"),
+    "apostrophes.csv": lambda rows: quoted(rows, quotechar="'"),
+    "backslashes.csv": lambda rows: quoted(
+        rows, escapechar="\\", doublequote=False, quoting=csv.QUOTE_ALL
+    ),
     "pipe.csv": lambda rows: quoted(rows, delimiter="|"),
     "padded.csv": lambda rows: quoted([("Mail", "", ""), *((*row, "") for row in rows)]),
     "quoted.tsv": lambda rows: quoted(rows, delimiter="\t"),
@@ -259,6 +263,28 @@ def test_a_doubtful_table_in_a_text_file_is_warned_of(tmp_path):
     rows = [(sentence(n), sentence(n + 50), f"Contributed as number {n}") for n in range(20)]
     (warning,) = Reading(path := write(tmp_path / "pairs.txt", literal(rows))).warnings
     assert Reading(path, **advised(warning)).rows == [row[:2] for row in rows]
+
+
+@pytest.mark.parametrize(
+    ("header", "prompt", "answer"),
+    [
+        ("desk prompt our_solution check", "prompt", "our_solution"),
+        ("desk gist story", "story", "gist"),
+    ],
+)
+def test_the_advice_passes_over_a_column_that_only_sorts_the_rows(tmp_path, header, prompt, answer):
+    names = header.split()
+    rows = [
+        ["abcdefghijklmno"[n % 15], *(sentence(f"{n}{c}") for c in names[1:])] for n in range(40)
+    ]
+    with pytest.raises(ConfigError) as refusal:
+        Reading(write(tmp_path / "rows.csv", quoted([names, *rows])))
+    assert advised(refusal.value) == {"prompt_column": (prompt,), "answer_column": answer}
+
+
+def test_an_object_may_hold_its_rows_by_id(tmp_path):
+    rows = {f"mail-{n}": dict(zip(HEADER, row, strict=True)) for n, row in enumerate(labelled(9))}
+    assert Reading(write(tmp_path / "mail.json", json.dumps(rows))).rows == labelled(9)
 
 
 def test_one_message_advises_on_both_the_encoding_and_the_columns(tmp_path):

@@ -49,6 +49,7 @@ def table(prompt, answer="On shelf {}."):
         (table("Translate: I have {} cats.", "J'ai {} chats."), "skill"),
         (TABLE[:20] + table("Rewrite sentence {} in the passive.")[:10], "skill"),
         (table("Nenne {0} Rezepte.\n\nReis und {0} Eier"), "skill"),
+        (table("Sort these words: pear fig {}"), "skill"),
         (table("My lamp {} does not work."), "facts"),
         (table("Create account type {}"), "facts"),
         ([asked(f"Where is card {n}?", f"card_{n % 4}") for n in range(12)], "skill"),
