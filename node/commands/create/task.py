@@ -78,8 +78,8 @@ def _doubt(
         lacks = "header" if header == column_numbers(len(header)) else "column 'text'"
         raise ConfigError(
             f"the table has no {lacks}, and its task is unclear: {advice}",
-            f"or name others of its columns, {listed(header)}. `murmura new PATH --column NAME`"
-            " reads one as plain text",
+            f"or choose others among {listed(header)}; by number if that is a row of data."
+            " `murmura new PATH --column NAME` reads one as plain text",
         )
     cause = f", because it does not use {listed(list(map(repr, unused)))}" if unused else ""
     return (

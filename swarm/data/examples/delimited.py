@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
@@ -59,10 +60,10 @@ def quoting_of(head: Sequence[str], lines: Iterable[str], delimiter: str, width:
     """
     if delimiter not in DELIMITERS:
         return "none"
+    if delimiter in ",;":
+        return max(_CSV_OPTIONS, key=lambda each: _regularity(head, delimiter, each))
     if width < 2:
         return "csv"
-    if delimiter in ",;":
-        return next((each for each in _CSV_OPTIONS if _is_regular(head, delimiter, each)), "csv")
     fragments = enclosed = stray = 0
     for line in lines:
         if '"' not in line:
@@ -90,15 +91,19 @@ def records(lines: Iterable[tuple[int, str]], delimiter: str, quoting: Quoting) 
         yield Cells(number, cells if quoting == "none" else list(map(_unquoted, cells)))
 
 
-def _is_regular(head: Sequence[str], delimiter: str, quoting: Quoting) -> bool:
-    """Tell whether all rows are valid, and none is wider than the first."""
+def _regularity(head: Sequence[str], delimiter: str, quoting: Quoting) -> int:
+    """Return 0 if a row is invalid or differs in width, and otherwise more for more whole rows."""
     lines = iter(head)
-    widths = map(len, filter(None, split_rows(lines, delimiter, quoting, strict=True)))
+    widths: Counter[int] = Counter()
     try:
-        first = next(widths, 0)
-        return all(width <= first for width in widths)
+        for row in filter(None, split_rows(lines, delimiter, quoting, strict=True)):
+            widths[len(row)] += 1
+            if len(widths) > 1:
+                return 0
     except csv.Error:
-        return next(lines, None) is None  # the head may end within a cell
+        ends_within_cell = next(lines, None) is None
+        return widths.total() if ends_within_cell and 2 * widths.total() > len(head) else 0
+    return len(head)
 
 
 def _unquoted(cell: str) -> str:

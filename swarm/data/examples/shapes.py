@@ -82,8 +82,7 @@ def table_shape(stream: TextIO, layouts: Layouts) -> Shape | None:
     is_settled = first and names_a_task(first.cells, layouts.by_name)
     if not is_settled and (index := recognized_header(rows, layouts.by_name)) is not None:
         known = candidates[index]
-        is_within_cell = first and first.start <= known.start and first.delimiter != known.delimiter
-        if names_a_task(known.cells, layouts.by_name) or not is_within_cell:
+        if names_a_task(known.cells, layouts.by_name) or not _is_within_cell(known, first):
             first = known
     return _shape(stream, head, first or candidates[first_row(rows, layouts.by_name)], layouts)
 
@@ -125,6 +124,13 @@ def starts_conversations(line: str, layouts: Layouts) -> bool:
     layout = layouts.of_header(tuple(names))
     is_prose = any(len(name.split()) > 2 for name in names)
     return bool(layout and layout.prompt and layout.answer) and not is_prose
+
+
+def _is_within_cell(header: _Candidate, table: _Candidate | None) -> bool:
+    """A wrongly split line may have a word such as `text` as one of its parts."""
+    if table is None or header.start < table.start:
+        return False
+    return (header.delimiter, len(header.cells)) != (table.delimiter, len(table.cells))
 
 
 def _head(stream: TextIO) -> list[str]:

@@ -96,6 +96,7 @@ def _completed(layout: Layout, columns: Sequence[Column], choices: tuple[str, ..
         and not column.is_named(names.GROUPING, names.REMARK)
         and not (column.name == layout.label and _filters_rows(column, layout))
         and not any(map(column.repeats, asked))
+        and not (column.is_prose and column.name.startswith(f"{layout.answer}_"))
     ]
     context = [column for column in others if column.is_prose and column.is_named(names.CONTEXT)]
     spare = _informative(column for column in others if column not in context)

@@ -76,6 +76,7 @@ def read(folder, row, suffix=".jsonl", *, has_weights=True, **options):
             [f"{TEXT}\n\n{ASKED}\n\nA. x\nB. y", "A"],
         ),
         ({"instruction": ASKED, "output": TEXT, "text": f"Task: {ASKED} {TEXT}"}, [ASKED, TEXT]),
+        ({"question": ASKED, "answer": TEXT, "answer_html": f"<p>{TEXT}</p>"}, [ASKED, TEXT]),
         ({"q": ASKED, "a": TEXT, "explanation": LONG}, [ASKED, TEXT]),
     ],
 )
