@@ -24,7 +24,7 @@ from murmura.protocols.moe.search import BeamSearch, Found
 from murmura.protocols.moe.uid import ExpertUID, Grid, Prefix
 from murmura.protocols.moe.view import HostStatement, PrefixView
 from murmura.protocols.ports import Directory, DirectoryRecord
-from murmura.protocols.records import run_key
+from murmura.protocols.records import SKEW_S_MAX, run_key
 
 log = logging.getLogger(__name__)
 
@@ -146,6 +146,7 @@ class ExpertSearch:
     ) -> list[HostStatement]:
         now_s = trio.current_time()
         unix_s = self._unix_s()
+        self.view.forget_doubts_after(unix_s + SKEW_S_MAX)
         statements = []
         for record in records:
             try:

@@ -137,7 +137,7 @@ class DirectoryRecord:
     expires_s: float
     """Unix seconds."""
     issued_s: float = 0.0
-    """Unix seconds by its author's clock."""
+    """Unix seconds by its author's clock, or by ours if they differ (`protocols.direct_records`)."""
 
 
 class Directory(Protocol):

@@ -12,6 +12,7 @@ import trio
 
 from murmura.node.errors import NodeError
 from murmura.node.machine.banning import Banning
+from murmura.node.machine.direct_directory import DirectDirectory
 from murmura.node.machine.host.clock import ClockSkew, WallClock
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.lag import LagMeter
@@ -87,6 +88,8 @@ class Machine:
 
     clock: WallClock
     skew: ClockSkew = field(default_factory=ClockSkew)
+    direct_directory: DirectDirectory
+    """The layer of `directory` that finds members whose clocks differ from ours."""
     started_unix_s: float
     """Wall clock time, as read at startup."""
     started_s: float

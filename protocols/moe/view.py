@@ -138,6 +138,10 @@ class PrefixView:
         newest_s = max(issued, default=self._doubted.get(peer, 0.0))
         self._doubted[peer] = newest_s
 
+    def forget_doubts_after(self, issued_s: float) -> None:
+        """Call with the latest time that a record can have, in case our clock was set back."""
+        self._doubted = {peer: at_s for peer, at_s in self._doubted.items() if at_s <= issued_s}
+
     def distrust(self, peer: PeerID, until_s: float) -> None:
         """Ignore a host that returned wrong outputs, until the given time."""
         self._distrusted_until_s[peer] = until_s

@@ -24,6 +24,7 @@ from murmura.node.machine.timekeeping import Timekeeping
 from murmura.node.stored.run.membership import resolve
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
+from murmura.swarm.calls.endpoints import SHORT
 from testkit.fakes.directory import MemoryDht
 from testkit.fakes.host import MemoryNetwork
 
@@ -79,9 +80,8 @@ class World:
         await self.nursery.start(node.caller.run)
         lifecycle.started()
         self.nursery.start_soon(node.machine.services.keep_running, node.joining)
-        self.nursery.start_soon(
-            node.machine.services.keep_running, Timekeeping(node.machine, node.caller)
-        )
+        timekeeping = Timekeeping(node.machine, node.caller, node.run_endpoints(SHORT))
+        self.nursery.start_soon(node.machine.services.keep_running, timekeeping)
         self.nursery.start_soon(node.machine.services.keep_running, punching)
         return node
 

@@ -11,7 +11,6 @@ from typing import Any, Final
 
 import trio
 
-from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.network import Network
 from murmura.node.machine.p2pd.framing import encode_delimited
 from murmura.node.machine.p2pd.hop import HOP, STOP, Status, read_message
@@ -28,6 +27,7 @@ from murmura.protocols.records import Statement
 from testkit.fakes.directory import MemoryDht, MemoryDirectory
 from testkit.fakes.host import MemoryHost, MemoryNetwork
 from testkit.world.processes import CURRENT, Process
+from testkit.world.system import CLOCKS_AHEAD_S, START_UNIX_S
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +42,7 @@ class Internet:
 
     def __init__(self, network: MemoryNetwork) -> None:
         self.network = network
-        self.dht = MemoryDht(unix_s)
+        self.dht = MemoryDht(lambda: START_UNIX_S + trio.current_time())
         self.hosts: dict[PeerID, _Host] = {}
         self.delays_s: dict[str, float] = {}
         """A link has the longer delay of its two machines."""
@@ -50,6 +50,7 @@ class Internet:
         """If there is one, no other machine accepts a direct connection."""
         self.apart: frozenset[str] = frozenset()
         """One side of a partition."""
+        self.broken_link: frozenset[str] = frozenset()
         self._names: dict[PeerID, str] = {}
         self._cut_s: dict[tuple[PeerID, PeerID], float] = {}
 
@@ -60,13 +61,26 @@ class Internet:
         self.apart = frozenset(names)
         self.update_links()
 
+    def break_link(self, *names: str) -> None:
+        """Cut only the link between these two machines. Without names, repair it."""
+        if names:
+            log.info("broken link: %s", " ".join(names))
+        self.broken_link = frozenset(names)
+        self.update_links()
+
+    def is_separated(self, one: PeerID, other: PeerID) -> bool:
+        """Tell whether not even a third machine could pass on their records."""
+        pair = one, other
+        is_asleep = any(self.hosts[p].process.is_suspended for p in pair if p in self.hosts)
+        sides = {self._names[peer] in self.apart for peer in pair}
+        return is_asleep or len(sides) > 1
+
     def update_links(self) -> None:
-        asleep = {peer for peer, host in self.hosts.items() if host.process.is_suspended}
         for pair in itertools.combinations(self._names, 2):
             names = [self._names[peer] for peer in pair]
             link = self.network.link(*pair)
             link.delay_s = max(self.delays_s.get(name, DELAY_S) for name in names)
-            if len(self.apart.intersection(names)) == 1 or asleep.intersection(pair):
+            if self.is_separated(*pair) or self.broken_link == set(names):
                 link.cut = True
                 self._cut_s.setdefault(pair, trio.current_time())
             elif link.cut:
@@ -238,6 +252,8 @@ class _Directory(MemoryDirectory):
 
     def __init__(self, internet: Internet, signer: Signer, host: _Host) -> None:
         super().__init__(internet.dht, signer)
+        self.clock_ahead_s = lambda: CLOCKS_AHEAD_S.get(host.process.name, 0.0)
+        self._internet = internet
         self._hosts = internet.hosts
         self._host = host
 
@@ -247,4 +263,4 @@ class _Directory(MemoryDirectory):
 
     def _reaches(self, owner: PeerID) -> bool:
         is_isolated = owner in self._hosts and not self._hosts[owner].members()
-        return self._host.reaches(owner) and not is_isolated
+        return not (is_isolated or self._internet.is_separated(self.peer_id, owner))

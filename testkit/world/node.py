@@ -31,6 +31,7 @@ from murmura.swarm.mode import Progress
 from testkit.world import threads
 from testkit.world.internet import Internet
 from testkit.world.processes import Process
+from testkit.world.system import CLOCKS_AHEAD_S
 
 log = logging.getLogger(__name__)
 
@@ -191,6 +192,12 @@ class Node:
             self._internet.update_links()
         for node in self.further.values():
             node.wake()
+
+    def set_clock(self, ahead_s: float) -> None:
+        """Set the machine's wall clock, relative to the true time. This outlasts restarts."""
+        if ahead_s != CLOCKS_AHEAD_S.get(self.name, 0.0):
+            log.info("the clock of %s is off by %+.0f s", self, ahead_s)
+        CLOCKS_AHEAD_S[self.name] = ahead_s
 
     def services(self) -> list[str]:
         members = self.participation.machine.services.members if self.participation else ()

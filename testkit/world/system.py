@@ -32,6 +32,8 @@ from testkit.world import processes, threads
 T = TypeVar("T")
 START_UNIX_S: Final = 1_801_439_760.0
 """Four minutes before the end of a month, in UTC, so that traffic allowances are renewed."""
+CLOCKS_AHEAD_S: Final[dict[str, float]] = {}
+"""By how much each machine's wall clock is wrong."""
 _READING_S: Final = 1e-4
 """The time between two readings of a clock by one thread, so that no duration is zero."""
 _INFERENCE_SHARE: Final = 0.05
@@ -95,7 +97,9 @@ def _install_clocks(clock: trio.testing.MockClock) -> None:
     touch = Path.touch
 
     def unix_s() -> float:
-        return START_UNIX_S + clock.current_time()
+        process = processes.CURRENT.get()
+        ahead_s = CLOCKS_AHEAD_S.get(process.name, 0.0) if process else 0.0
+        return START_UNIX_S + clock.current_time() + ahead_s
 
     def read() -> float:
         step_s = _READING_S if threads.is_thread() else 1e-9

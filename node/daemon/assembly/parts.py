@@ -21,6 +21,7 @@ from murmura.node.daemon.participation.recording import Recording
 from murmura.node.daemon.security.allowlist import Allowlist
 from murmura.node.daemon.team.service import TeamService
 from murmura.node.machine.banning import Banning
+from murmura.node.machine.direct_directory import DirectDirectory
 from murmura.node.machine.host.clock import WallClock
 from murmura.node.machine.host.limits import MemoryLimit
 from murmura.node.machine.lifecycle.allowance import Allowance
@@ -45,6 +46,7 @@ from murmura.node.stored.team.audience import may_reuse
 from murmura.protocols.ids import PeerID
 from murmura.protocols.notices import ADDRESS
 from murmura.swarm.calls import Guard, Rates
+from murmura.swarm.calls.endpoints import SHORT
 
 
 def assemble(
@@ -70,6 +72,8 @@ def assemble(
     not_banned = FilteredHost(network.host, banning.is_banned)
     allowlist = Allowlist(membership, startup.identity, not_banned, guard, rates)
     allowlist.access = startup.access
+    direct_directory = DirectDirectory(network.directory, network.unix_s)
+    network = replace(network, directory=direct_directory)
     network = _without(network, lambda peer: banning.is_banned(peer) or allowlist.refuses(peer))
     writer = partial(store, "this month's traffic")
     allowance = Allowance(config.traffic_gb_month, paths.state_dir, rates, writer)
@@ -101,6 +105,7 @@ def assemble(
         memory=MemoryLimit(memory_max_bytes(startup.whole_config)),
         descriptors_max=startup.descriptors_max,
         clock=WallClock(network.unix_s, trio.current_time),
+        direct_directory=direct_directory,
         started_unix_s=network.unix_s(),
         started_s=trio.current_time(),
     )
@@ -126,7 +131,7 @@ def permanent_services(participation: Participation, punching: Punching) -> Iter
     if relay := participation.membership.relay:
         yield RelayLink(machine, relay, punching, participation.joining.greet)
     yield Connections(machine)
-    yield Timekeeping(machine, participation.caller)
+    yield Timekeeping(machine, participation.caller, participation.run_endpoints(SHORT))
     yield participation.checkpoints
     if not machine.pausing.embedded:
         yield TeamService(participation)

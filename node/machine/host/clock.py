@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import statistics
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -66,6 +66,16 @@ class _Offset:
     low_s: float
     high_s: float
 
+    @property
+    def seconds(self) -> float:
+        return (self.low_s + self.high_s) / 2
+
+
+def _median(offsets_s: Iterable[float]) -> float:
+    """Our own clock breaks a tie, so that one wrong clock among three is blamed alone."""
+    values = list(offsets_s)
+    return statistics.median(values if len(values) % 2 else [0.0, *values])
+
 
 @dataclass(slots=True)
 class ClockSkew:
@@ -86,12 +96,22 @@ class ClockSkew:
         """Discard all measurements, after a jump of our clock."""
         self._offsets.clear()
 
+    def forget_departed(self, connected: Collection[PeerID]) -> None:
+        """Discard the differing clocks that can no longer be read, and so would count forever."""
+        for peer in self.differing.difference(connected):
+            del self._offsets[peer]
+
+    @property
+    def differing(self) -> set[PeerID]:
+        """The peers that may reject our records, or we theirs."""
+        return {peer for peer, item in self._offsets.items() if abs(item.seconds) > SET_S}
+
     @property
     def seconds(self) -> float | None:
         """Positive if our clock is behind; None without samples. Accurate to half a round trip."""
         if not self._offsets:
             return None
-        return statistics.median((item.low_s + item.high_s) / 2 for item in self._offsets.values())
+        return _median(item.seconds for item in self._offsets.values())
 
     @property
     def problem(self) -> str | None:
@@ -99,8 +119,8 @@ class ClockSkew:
         seconds = self.seconds
         if seconds is None:
             return None
-        behind_s = statistics.median(item.low_s for item in self._offsets.values())
-        ahead_s = -statistics.median(item.high_s for item in self._offsets.values())
+        behind_s = _median(item.low_s for item in self._offsets.values())
+        ahead_s = -_median(item.high_s for item in self._offsets.values())
         if max(behind_s, ahead_s) <= SKEW_MAX_S:
             return None
         side = "behind" if seconds > 0 else "ahead of"

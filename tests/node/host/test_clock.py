@@ -36,6 +36,25 @@ def test_one_peer_that_lies_does_not_decide() -> None:
     assert skew.problem is None
 
 
+@pytest.mark.parametrize("offset_s", [-300.0, 300.0])
+def test_of_three_clocks_only_the_wrong_one_is_blamed(offset_s: float) -> None:
+    right, wrong = ClockSkew(), ClockSkew()
+    for index in range(2):
+        observe(right, index, index * offset_s)
+        observe(wrong, index, -offset_s)
+    assert (right.seconds, right.problem, right.differing) == (0, None, {PEERS[1]})
+    assert "300.0 s" in str(wrong.problem)
+
+
+def test_a_wrong_clock_that_has_left_no_longer_counts() -> None:
+    skew = ClockSkew()
+    observe(skew, 0, 300.0)
+    skew.forget_departed(PEERS)
+    assert skew.problem is not None
+    skew.forget_departed(PEERS[1:])
+    assert skew.problem is None
+
+
 def test_a_clock_that_is_off_is_a_problem_with_its_direction() -> None:
     skew = ClockSkew()
     observe(skew, 0, 4.5)
@@ -118,4 +137,5 @@ def test_only_the_latest_peers_count() -> None:
     skew = ClockSkew()
     for index in range(len(PEERS)):
         observe(skew, index, float(index))
-    assert skew.seconds == pytest.approx(3 + (PEERS_MAX - 1) / 2)
+    assert skew.differing == set(PEERS[3:])
+    assert skew.seconds == pytest.approx(2 + PEERS_MAX / 2)

@@ -552,6 +552,31 @@ def test_a_clock_that_is_put_right_after_the_start_leaves_no_trace(
     play(tmp_path, scene)
 
 
+@pytest.mark.parametrize("ahead_s", [-86_400.0, -5.0, 5.0, 900.0])
+@pytest.mark.parametrize("wrong", [0, 2])
+def test_members_find_each_other_although_one_clock_is_wrong(
+    tmp_path: Path, wrong: int, ahead_s: float
+) -> None:
+    async def scene(world: World) -> None:
+        world.dht.now_s = lambda: 1e9 + trio.current_time()
+        first = await world.node(run=world.run_file())
+        nodes = [first, *[await world.node(join=invite_of(first)) for _ in range(2)]]
+        await trio.sleep(30)
+        world.clocks_ahead_s[nodes[wrong].peer_id] = ahead_s
+        await trio.sleep(200)
+        for node in nodes:
+            await node.machine.directory.announce("key", b"value", 60.0)
+        await trio.sleep(1)
+        for node in nodes:
+            assert len(await node.machine.directory.look_up("key")) == len(nodes)
+            assert bool(unhealthy_reasons(node)) == (node is nodes[wrong])
+        await nodes[wrong].machine.directory.withdraw("key")
+        await trio.sleep(1)
+        assert len(await nodes[1].machine.directory.look_up("key")) == len(nodes) - 1
+
+    play(tmp_path, scene)
+
+
 def test_a_clock_that_goes_wrong_later_is_noticed_too(tmp_path: Path) -> None:
     async def scene(world: World) -> None:
         first = await world.node(run=world.run_file())

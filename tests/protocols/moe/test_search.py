@@ -164,6 +164,18 @@ def test_a_doubted_host_counts_again_once_it_has_written_a_newer_record() -> Non
     assert view.hosts(uid, 2.0) == [HostRecord(1, A)]
 
 
+def test_a_doubt_does_not_outlast_a_clock_that_was_set_back() -> None:
+    view, directory, uid = PrefixView(fresh_s=1.0), Directory(), ExpertUID("f", (0, 1))
+    directory.host(A, uid)
+    directory.look_up(view, Prefix("f", (0,)), 0.0, issued_s=3605.0)
+    view.doubt(A)
+    view.forget_doubts_after(3608.0)
+    assert view.hosts(uid, 0.0) == []
+    view.forget_doubts_after(9.0)
+    directory.look_up(view, Prefix("f", (0,)), 1.0, issued_s=6.0)
+    assert view.hosts(uid, 1.0) == [HostRecord(1, A)]
+
+
 def test_records_expire_and_wanted_prefixes_become_due() -> None:
     view, directory, uid = PrefixView(fresh_s=2.0), Directory(), ExpertUID("f", (0, 1))
     prefix = Prefix("f", (0,))
