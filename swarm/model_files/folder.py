@@ -85,6 +85,7 @@ _CONFIG_BYTES_MAX: Final = 1 << 20
 _LIST_BYTES_MAX: Final = 16 << 20
 """For files that list thousands of added tokens or tensors."""
 _READ_BYTES: Final = 1 << 20
+_DAMAGED: Final = "is damaged: its node downloads the damaged files again when it starts"
 _HASHING: Final = threading.Lock()
 
 
@@ -236,7 +237,7 @@ def check_files(folder: Path, sha256: str, version: int = 1) -> tuple[NamedFile,
     files = files_in(folder, version)
     found = digest_of(files)
     if found != sha256 and is_partial(folder):
-        raise DataError(f"{folder} is damaged: delete it to download it again")
+        raise DataError(f"{folder} {_DAMAGED}")
     if found != sha256:
         raise DataError(
             f"the model in {folder} is not the one that this run trains: its hash is {found}, the run names {sha256};"
@@ -257,7 +258,7 @@ def _partial_files(folder: Path) -> tuple[NamedFile, ...]:
         listed = list_untrusted(raw, hashlib.sha256(raw).hexdigest())
         return tuple(f if is_weight_file(f.name) else hashed_file(folder / f.name) for f in listed)
     except (OSError, RemoteProtocolError) as error:
-        raise DataError(f"{folder} is damaged: delete it to download it again ({error})") from error
+        raise DataError(f"{folder} {_DAMAGED} ({error})") from error
 
 
 def read_json(path: Path) -> dict[str, Any]:

@@ -7,7 +7,6 @@ run file has the hash of the file list, and the list has the hash of each file.
 
 from __future__ import annotations
 
-import hashlib
 import itertools
 import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -31,6 +30,7 @@ from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.module import STEP
 from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, delete
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
+from murmura.swarm.state.checksums import keep_if_intact
 from murmura.swarm.state.part import Part, PartFacts
 from murmura.swarm.state.portable import read_state
 from murmura.swarm.state.rpcs import START
@@ -129,10 +129,11 @@ class InitialState:
           StartMisfitError: The checkpoint can never provide the state.
         """
         if self._start.run == self._folder.name:
-            while not parameters_file(self._folder, self._start.sha256).exists():
+            path = parameters_file(self._folder, self._start.sha256)
+            while not await trio.to_thread.run_sync(keep_if_intact, path, self._start.sha256):
                 self.syncing("fetching the parameters of the last amendment")
                 await trio.sleep(_AGAIN_S)
-            return await trio.to_thread.run_sync(_amended, self._start, self._folder, specs)
+            return await trio.to_thread.run_sync(_amended, self._start, path, specs)
         while True:
             try:
                 return await self._from_disk(specs, part)
@@ -361,13 +362,9 @@ class InitialState:
         return Part(name, self._steps.get(name, self._start.step), snapshot, lambda tensors: None)
 
 
-def _amended(start: StartSpec, folder: Path, specs: Mapping[str, TensorSpec]) -> dict[str, Tensor]:
+def _amended(start: StartSpec, path: Path, specs: Mapping[str, TensorSpec]) -> dict[str, Tensor]:
     """Read a part's state from the file that an amendment names. Raises StartMisfitError."""
-    path = parameters_file(folder, start.sha256)
     try:
-        with path.open("rb") as raw:
-            if hashlib.file_digest(raw, "sha256").hexdigest() != start.sha256:
-                raise ValueError(f"{path} is damaged: delete it, and restart the node")
         tensors = read_state(TensorReader(path), specs)
     except (OSError, SafetensorError, ValueError) as error:
         raise StartMisfitError(f"the amendment's parameters cannot be read: {error}") from error

@@ -23,6 +23,7 @@ from murmura.protocols.run import ExamplesSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.state.checksums import keep_if_intact
 from murmura.swarm.state.chunks import FetchError
 from murmura.swarm.state.start import parameters_file
 
@@ -51,7 +52,7 @@ class PhaseFiles:
         if phase is None:
             return
         if self._transfers.config.host or self._transfers.config.train:
-            await self._get_parameters(phase)  # in case they were deleted
+            await self._get_parameters(phase)  # in case they were deleted or damaged
         await self.offer_parameters(chain)
         if phase.data is not None:
             await self._offer_text(phase.data.sha256, folder / TEXT, folder / OWN_TEXT)
@@ -133,6 +134,7 @@ class PhaseFiles:
         self, path: Path, sha256: str, size: int, what: str, advice: str, patience_s: float
     ) -> None:
         transfers = self._transfers
+        await trio.to_thread.run_sync(keep_if_intact, path, sha256)
         began_s = trio.current_time()
         async with ComputeThread("amendments", nice=transfers.config.nice) as hashing:
             fetcher = FileFetcher(transfers.caller, hashing)

@@ -25,7 +25,7 @@ from murmura.node.stored.run_file.reading import options_of
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
-from murmura.protocols.run.files import LIST_BYTES_MAX, NamedFile, list_of, list_untrusted
+from murmura.protocols.run.files import LIST_BYTES_MAX, NamedFile, list_untrusted
 from murmura.protocols.run.model import AdaptersSpec, ModelDirectory
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.chunk_sources import MemberSource
@@ -44,8 +44,8 @@ from murmura.swarm.model_files.folder import (
     is_weight_file,
 )
 from murmura.swarm.models.cut import Cut
+from murmura.swarm.state.checksums import keep_if_intact
 from murmura.swarm.state.chunks import FetchError
-from murmura.swarm.state.files import replacing, write_all
 from murmura.swarm.state.start import PARAMETERS_SUFFIX
 
 log = logging.getLogger(__name__)
@@ -151,16 +151,17 @@ class RunFiles:
         if model and Path(model.folder) == ours:
             if not ours.is_dir():
                 await self._fetch_model(fetcher, model)
-            await self._fetch_deleted(fetcher, model)
+            await self._repair_model(fetcher, model)
         if model and await trio.Path(model.folder, PARTIAL_LIST).exists():
             await self._obtain("model", partial(self._open_sparse, model, codec))
             if not self._is_split:
                 await self._obtain("model", self._complete)
         if adapters := self.run.model.adapters:
             await self._fetch_adapters(fetcher, adapters)
-        if data and self._text is not None and not self._text.exists():
+        text = self._text
+        if data and text and not await trio.to_thread.run_sync(keep_if_intact, text, data.sha256):
             with suppress(_NotNeededError):
-                await self._get(fetcher, self._text, data.sha256, "text", bytes_max=data.bytes_max)
+                await self._get(fetcher, text, data.sha256, "text", bytes_max=data.bytes_max)
                 log.info("fetched the run's text from members")
         self._told("has all files of the run")
         self._advanced_s = -math.inf
@@ -332,7 +333,7 @@ class RunFiles:
                     fetcher, coming / file.name, file.sha256, "model", bytes_max=file.byte_count
                 )
         if files != listed:
-            await trio.to_thread.run_sync(_write_list, coming / PARTIAL_LIST, listed)
+            await trio.to_thread.run_sync(model_store.write_partial_list, coming, listed)
         store = partial(model_store.store, published=published)
         await trio.to_thread.run_sync(store, self._folder, coming)
         log.info("fetched the run's model from members: bytes=%d", size)
@@ -363,12 +364,17 @@ class RunFiles:
             except RemoteProtocolError:  # truncated or foreign
                 await trio.Path(place).unlink()
 
-    async def _fetch_deleted(self, fetcher: FileFetcher, model: ModelDirectory) -> None:
-        deleted = await trio.to_thread.run_sync(model_store.deleted, self._folder, model.sha256)
+    async def _repair_model(self, fetcher: FileFetcher, model: ModelDirectory) -> None:
+        """Fetch the deleted and damaged files of a download. A user's own model is never changed."""
+        if not await trio.to_thread.run_sync(model_store.needs_repair, self._folder, model):
+            return
+        stored = await trio.to_thread.run_sync(model_store.stored_list, self._folder, model.sha256)
+        files = stored or await self._fetch_list(fetcher, model)
+        missing = await trio.to_thread.run_sync(model_store.remove_damage, self._folder, files)
         with suppress(OSError):  # `_get` reports it
-            if deleted and await self._small_files_from_hub(model):
+            if missing and await self._small_files_from_hub(model):
                 return
-        for file in deleted:
+        for file in missing:
             path = self._folder / MODEL / file.name
             await self._get(fetcher, path, file.sha256, "model", bytes_max=file.byte_count)
 
@@ -472,8 +478,3 @@ class RunFiles:
                     await self._sparse.relay(sha256)
                 except (DataError, OSError) as error:
                     log.info("not served to members: %s", error)
-
-
-def _write_list(path: Path, files: Iterable[NamedFile]) -> None:
-    with replacing(path) as file:
-        write_all(file, list_of(files))

@@ -7,16 +7,19 @@ from __future__ import annotations
 
 import hashlib
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from murmura.node.stored.run.disk import tree_bytes
 from murmura.node.stored.run_file.file_places import MODEL
-from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.run.files import NamedFile, list_untrusted
-from murmura.swarm.model_files.folder import PARTIAL_LIST, is_weight_file
+from murmura.protocols.errors import DataError, RemoteProtocolError
+from murmura.protocols.run.files import NamedFile, list_of, list_untrusted
+from murmura.protocols.run.model import ModelDirectory
+from murmura.swarm.model_files.folder import PARTIAL_LIST, check_files, hashed_file, is_weight_file
+from murmura.swarm.state.checksums import discard_damaged
+from murmura.swarm.state.files import replacing, write_all
 
 FILE_LIST: Final = "model.files"
 """In a run's directory: the file list whose hash identifies the model."""
@@ -80,18 +83,45 @@ def is_downloaded(folder: Path) -> bool:
     return _is_stored(folder / MODEL)
 
 
-def deleted(folder: Path, sha256: str) -> list[NamedFile]:
-    """Return the files that a downloaded model has lost. A partial model fetches its own weights."""
+def needs_repair(folder: Path, model: ModelDirectory) -> bool:
+    """Tell whether a run's model is a download that no longer has the run's hash."""
     if not is_downloaded(folder):
-        return []
+        return False
+    try:
+        check_files(folder / MODEL, model.sha256, model.files)
+    except DataError:
+        return True
+    return False
+
+
+def stored_list(folder: Path, sha256: str) -> tuple[NamedFile, ...]:
+    """Return a downloaded model's files, if a list of them is intact. Any run may have fetched it."""
+    for path in (*folder.parent.glob(f"*/{FILE_LIST}"), folder / MODEL / PARTIAL_LIST):
+        with suppress(FileNotFoundError, RemoteProtocolError):
+            return list_untrusted(path.read_bytes(), sha256)
+    return ()
+
+
+def write_partial_list(model: Path, files: Sequence[NamedFile]) -> None:
+    with replacing(model / PARTIAL_LIST) as file:
+        write_all(file, list_of(files))
+
+
+def remove_damage(folder: Path, files: Sequence[NamedFile]) -> list[NamedFile]:
+    """Delete the damaged files of a downloaded model, and return all that it lacks.
+
+    A partial model verifies and fetches its own weights.
+    """
     model = folder / MODEL
-    for path in folder.parent.glob(f"*/{FILE_LIST}"):  # another run may have downloaded it
-        with suppress(RemoteProtocolError):
-            files = list_untrusted(path.read_bytes(), sha256)
-            if (model / PARTIAL_LIST).exists():
-                files = tuple(file for file in files if not is_weight_file(file.name))
-            return [file for file in files if not (model / file.name).exists()]
-    return []
+    if (model / PARTIAL_LIST).exists():
+        if (model / PARTIAL_LIST).read_bytes() != list_of(files):
+            write_partial_list(model, files)
+        files = [file for file in files if not is_weight_file(file.name)]
+    for file in files:
+        with suppress(FileNotFoundError):
+            if hashed_file(model / file.name) != file:
+                discard_damaged(model / file.name)
+    return [file for file in files if not (model / file.name).exists()]
 
 
 def missing_bytes(folder: Path, sha256: str) -> int | None:

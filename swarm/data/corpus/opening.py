@@ -18,6 +18,7 @@ from murmura.swarm.data.corpus.source import run_records
 from murmura.swarm.data.corpus.split import Corpus, split_store
 from murmura.swarm.data.corpus.store import Alternatives, Store, StoreWriter
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.state.checksums import discard, keep_if_intact, write_checksum
 from murmura.swarm.state.files import replacing, write_all
 
 _CACHE: Final = "tokens-examples-1"
@@ -70,7 +71,9 @@ def _open_store(
             return Store(temporary, encoder.typecode, alternatives)
     cache = kept_in / name
     answers = kept_in / f"{name}-answers"
-    if not cache.exists():
+    if answers.exists() and not keep_if_intact(answers):
+        discard(cache)
+    if not keep_if_intact(cache, data.tokens_sha256):
         with replacing(cache) as raw:
             buffered = io.BufferedWriter(cast("io.RawIOBase", raw))
             alternatives = _tokenize(data, encoder, path, buffered)
@@ -78,8 +81,11 @@ def _open_store(
             if alternatives:
                 with replacing(answers) as beside:
                     write_all(beside, json.dumps(alternatives).encode())
+                write_checksum(answers)
+        if not data.tokens_sha256:
+            write_checksum(cache)
         for stale in set(kept_in.glob(f"{_CACHE}*")) - {cache, answers}:
-            stale.unlink()
+            discard(stale)
     with cache.open("rb") as file:
         return Store(file, encoder.typecode, _read_alternatives(answers))
 

@@ -24,6 +24,7 @@ from murmura.swarm.data.legacy.chats import ANSWER, ANSWER_END
 from murmura.swarm.data.legacy.text import read_run_text
 from murmura.swarm.data.sequences import END_OF_FILE
 from murmura.swarm.model_files.folder import TOKENIZER, end_of_text
+from murmura.swarm.state.checksums import keep_if_intact, sha256_of, write_checksum
 from murmura.swarm.state.files import replacing, write_all
 from murmura.swarm.tokenizers.loading import open_tokenizer
 from murmura.swarm.tokenizers.process import TokenizerProcess
@@ -59,11 +60,11 @@ def run_tokens(
     cut = _blocks
     if isinstance(spec, ChatsSpec):
         cut, end = _blocks_of_chats, None  # an answer has its own end
-    made_of = f"{_FORMAT} {spec.sha256} {end} {_sha256(model / TOKENIZER)}"
+    made_of = f"{_FORMAT} {spec.sha256} {end} {sha256_of(model / TOKENIZER)}"
     name = f"tokens-{hashlib.sha256(made_of.encode()).hexdigest()[:32]}"
     kept = None if kept_in is None else kept_in / name
     try:
-        if kept is not None and kept.exists():
+        if kept is not None and keep_if_intact(kept):
             return _mapped(kept)
         with closing(tokenizer), tempfile.TemporaryFile(dir=kept_in) as text:
             read_run_text(spec, path=path, memory_max_bytes=memory_max_bytes, into=text)
@@ -72,6 +73,7 @@ def run_tokens(
                 if kept is not None:
                     with replacing(kept) as file:
                         _write(file, cut(mapped), tokenizer, end, vocabulary)
+                    write_checksum(kept)
                     return _mapped(kept)
                 with tempfile.NamedTemporaryFile() as passing:
                     file = cast("BinaryIO", passing.file)
@@ -155,7 +157,3 @@ def _mapped(path: Path) -> memoryview:
         if not file.seek(0, 2):
             raise DataError("the run's text gives no tokens")
         return memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)).cast("i")
-
-
-def _sha256(path: Path) -> str:
-    return hashlib.sha256(path.read_bytes()).hexdigest()

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.state import checksums
 from murmura.swarm.state.files import PARTIAL_SUFFIX
 
 FOLDER: Final = "shards"
@@ -46,7 +47,8 @@ class Cache:
         self.refresh()
         for unfinished in folder.glob(f"*{TEXT}{PARTIAL_SUFFIX}"):
             unfinished.unlink(missing_ok=True)
-        self.record(*sorted(folder.iterdir(), key=lambda path: path.stat().st_mtime))
+        files = (path for path in folder.iterdir() if path.suffix != checksums.SUFFIX)
+        self.record(*sorted(files, key=lambda path: path.stat().st_mtime))
 
     def __contains__(self, path: Path) -> bool:
         return path in self._sizes
@@ -91,7 +93,7 @@ class Cache:
                 f"the shards that are mixed need at least {needed / 1e6:,.1f} MB, more than {cause}"
             )
         for path in [path for path in self._sizes if path not in keep]:
-            path.unlink(missing_ok=True)
+            checksums.discard(path)
             self.record(path)
             if self.byte_count + byte_count <= target:
                 return
@@ -111,6 +113,6 @@ def evict(folder: Path, keep: Collection[str], *, beside: Path) -> int:
                 name = _NAME.fullmatch(path.name)
                 found = path.stat()
                 if name and name[1] not in keep and found.st_dev == beside.stat().st_dev:
-                    path.unlink()
+                    checksums.discard(path)
                     freed += found.st_size
     return freed

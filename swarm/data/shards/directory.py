@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import itertools
 import os
 from collections.abc import Mapping
@@ -16,6 +15,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.card import CARD
 from murmura.swarm.data.places import files_of, taken_literally
 from murmura.swarm.data.shards.selection import Choice, training_shards
+from murmura.swarm.state.checksums import sha256_of
 
 _THREADS_MAX: Final = 8
 
@@ -59,8 +59,3 @@ def root_of(place: str) -> Path:
     if os.path.exists(path):  # `Path.exists` raises for a path that may not be read
         return path if path.is_dir() else path.parent
     return Path(*itertools.takewhile(lambda part: not set(part) & set("*?["), path.parts))
-
-
-def sha256_of(path: Path) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()

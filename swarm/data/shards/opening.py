@@ -32,6 +32,7 @@ from murmura.swarm.data.shards.selection import Choice
 from murmura.swarm.data.shards.store import Sources, Store, UnreadableShardError
 from murmura.swarm.data.shards.text import ShardedText
 from murmura.swarm.hub.client import HubClient
+from murmura.swarm.state.checksums import keep_if_intact, write_checksum
 from murmura.swarm.state.files import replacing, write_all
 from murmura.swarm.tokenizers.loading import Vocabulary, load_tokenizer
 
@@ -234,6 +235,7 @@ class Opening:
             write_all(
                 file, save({"tokens": np.concatenate(rows), "ends": ends, "skipped": skipped})
             )
+        write_checksum(self._path)
 
 
 def _interleaved(rows: Sequence[Tokens], blocks: Sequence[Block]) -> list[Tokens]:
@@ -247,6 +249,8 @@ def _interleaved(rows: Sequence[Tokens], blocks: Sequence[Block]) -> list[Tokens
 def _stored_validation(path: Path) -> tuple[list[Tokens], set[int]]:
     """Return the rows, if any, and the unreadable shards that were passed over for them."""
     try:
+        if not keep_if_intact(path):
+            return [], set()
         stored = load_file(path)
         rows = np.split(stored["tokens"], stored["ends"][:-1])
         return rows, set(map(int, stored.get("skipped", ())))

@@ -15,9 +15,9 @@ from murmura.protocols.run.files import NamedFile
 from murmura.protocols.run.shard_list import READER
 from murmura.swarm.data.errors import ContentError, DataError, UnreadableError
 from murmura.swarm.data.shards.cache import SHARD, TEXT, Cache
-from murmura.swarm.data.shards.directory import sha256_of
 from murmura.swarm.data.shards.extraction import extract
 from murmura.swarm.data.shards.hub import HubDataset
+from murmura.swarm.state.checksums import keep_if_intact, sha256_of, write_checksum
 from murmura.swarm.state.files import PARTIAL_SUFFIX
 
 log = logging.getLogger(__name__)
@@ -75,6 +75,8 @@ class Store:
         self.substitutes: Callable[[int], Iterable[int]] = lambda shard: ()
         """See `Order.substitutes`."""
         self._replaced: dict[int, int] = {}
+        self._verified: set[Path] = set()
+        """The texts that this process has written or hashed."""
 
     def source_of(self, shard: int) -> int:
         """Return the shard whose text is used for this one, as far as is known, without blocking."""
@@ -86,6 +88,14 @@ class Store:
     def has(self, shard: int) -> bool:
         """Tell whether a shard's text is cached, without blocking."""
         return self.text_path(shard) in self.cache
+
+    def has_intact(self, shard: int) -> bool:
+        """Tell whether a shard's text can be used. The first call deletes one that is damaged."""
+        path = self.text_path(shard)
+        with suppress(OSError):  # reading the text reports it
+            if path not in self._verified and keep_if_intact(path):
+                self._verified.add(path)
+        return path.exists()
 
     def copies_of(self, sha256: str) -> list[Path]:
         """Return where a shard may be on this machine, without blocking."""
@@ -119,9 +129,9 @@ class Store:
         file = self.shards[shard]
         target = self.text_path(shard)
         with self._writing(shard):
-            self.cache.record(target)
-            if target in self.cache:
+            if self.has_intact(shard):
                 return target
+            self.cache.record(target)
             source = self._verified_copy(shard, keep, is_early=is_early)
             kept = {source, *map(self.text_path, keep)}
 
@@ -144,6 +154,8 @@ class Store:
                 if isinstance(error, ContentError) and not _fault(source, file):
                     raise
                 raise DataError(f"the shard {file.name} {error}") from error
+            write_checksum(target)
+            self._verified.add(target)
         self.unusable_rows += unusable
         if unusable:
             log.warning("rows without text: shard=%s rows=%d", file.name, unusable)

@@ -105,7 +105,7 @@ class ShardedText:
         """Raises DataError."""
         store = self.store
         shard = block.shard
-        if not (store.has(shard) and store.text_path(shard).exists()):
+        if not (store.has(shard) and store.has_intact(shard)):
             store.fetch(shard, self.order.shards_in(max(0, block.window)))
         if (source := store.source_of(shard)) == shard:
             return self._read(block)

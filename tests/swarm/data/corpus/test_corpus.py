@@ -151,6 +151,21 @@ def test_a_joiner_skips_the_same_rows_without_executing_the_template(tmp_path, m
     assert len(open_text(joined, path=str(tmp_path / "download")).training) == 3
 
 
+@pytest.mark.parametrize("edit", [{}, {"tokens_sha256": ""}])
+def test_each_damaged_file_of_the_cache_is_rebuilt(tmp_path, base, edit):
+    rows = [{"question": f"Mail {n}?", "answer": ["spam", "junk"]} for n in range(4)]
+    run = new(write_rows(tmp_path / "faq.jsonl", rows), base, edit=edit)
+    open_text(run, kept_in=tmp_path)
+    files = {path: path.read_bytes() for path in tmp_path.glob("*tokens-*")}
+    assert len(files) == 3 + len(edit), (
+        "tokens, answers, and checksums of what the run does not pin"
+    )
+    for path, sound in files.items():
+        path.write_bytes(b"\xff" * 8 + sound[8:])
+        open_text(run, kept_in=tmp_path)
+        assert path.read_bytes() == sound
+
+
 def test_other_rows_or_other_tokens_are_refused_and_not_cached(tmp_path, base):
     data = write_rows(tmp_path / "faq.jsonl", faq(4))
     with pytest.raises(DataError, match="tokenizes the data differently"):

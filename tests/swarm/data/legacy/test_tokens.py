@@ -47,9 +47,16 @@ def test_tokens_are_made_once(tmp_path: Path, model: Path) -> None:
     first = run_tokens(spec, model, vocabulary=VOCABULARY, kept_in=kept)
     (place / "0.txt").write_text("something else")
     assert run_tokens(spec, model, vocabulary=VOCABULARY, kept_in=kept) == first
-    assert len(list(kept.iterdir())) == 1
+    assert len(list(kept.glob("tokens-*"))) == 1
     with pytest.raises(DataError, match="not what this run trains on"):
         run_tokens(spec, model, vocabulary=VOCABULARY)
+
+
+def test_damaged_tokens_are_made_again(tmp_path: Path, model: Path) -> None:
+    spec = documents(write_letters(tmp_path / "letters"))
+    sound = bytes(run_tokens(spec, model, vocabulary=VOCABULARY, kept_in=tmp_path))
+    next(tmp_path.glob("tokens-*")).write_bytes(bytes(len(sound)))
+    assert bytes(run_tokens(spec, model, vocabulary=VOCABULARY, kept_in=tmp_path)) == sound
 
 
 def test_raw_text_is_read_as_well(tmp_path: Path, model: Path) -> None:

@@ -27,6 +27,18 @@ def damage(path):
     return original
 
 
+@pytest.mark.parametrize("is_of_earlier_release", [False, True])
+def test_a_damaged_text_is_extracted_again_after_a_restart(tmp_path, is_of_earlier_release):
+    folder = write_corpus(tmp_path / "c", 1, "jsonl")
+    text = store_of(folder, own=folder).fetch(0, ())
+    if is_of_earlier_release:
+        next(text.parent.glob("*.sha256")).unlink()
+        assert store_of(folder).fetch(0, ()) == text, "it is kept, though its source is gone"
+    sound = damage(text)
+    assert text.read_bytes() != sound
+    assert store_of(folder, own=folder).fetch(0, ()).read_bytes() == sound
+
+
 @pytest.mark.parametrize("ending", ["parquet", "jsonl", "jsonl.gz", "jsonl.zst"])
 def test_every_format_gives_the_same_text(tmp_path, ending):
     folder = write_corpus(tmp_path / "c", 1, ending)
