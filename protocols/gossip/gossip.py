@@ -154,7 +154,7 @@ class Gossip:
         self._waits = waits
         self._has_begun = has_begun
         self.awaits_holder = False
-        """Training has begun, and no neighbour has a model."""
+        """Training has begun, and no neighbour has trained."""
         self._trained_min = 0 if has_data else steps or 0
         self._has_model = (founds or (trained > 0 and not joins)) and trained >= self._trained_min
         self.neighbourhood = Neighbourhood(
@@ -396,14 +396,15 @@ class Gossip:
         if joiner is None or not joiner.done:
             return []
         self._joiner = None
-        self.awaits_holder = not (self._has_model or joiner.has_company) and self._has_begun()
+        needs_model = not (self._has_model or joiner.has_company) and self._has_begun()
+        self.awaits_holder = needs_model and joiner.trained_max <= self._trained
         if joiner.adopted is not None:
             _, offer = joiner.adopted
             self._new_epoch()
             self._averages = offer.averages
             self._trained = max(self._trained, joiner.trained)
             self._since_snapshot = int(self.finished)
-        elif self._trained < self._trained_min or self.awaits_holder:
+        elif self._trained < self._trained_min or needs_model:
             self._joiner = self._new_joiner(now_s, insist=False)
         self._has_model = self._joiner is None
         if self.team:

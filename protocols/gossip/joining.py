@@ -85,6 +85,8 @@ class Joiner:
         self.independent = False
         self.has_company = False
         """A neighbour has a model, though it may be too young or too different to adopt."""
+        self.trained_max = 0
+        """The most batches that a neighbour has claimed, even if we could not get or test its model."""
         self.adopted: tuple[PeerID, ModelOffer] | None = None
         """The source and offer of the adopted model."""
         self.wake_at_s = now_s + CONTACTS_WAIT_S
@@ -112,6 +114,7 @@ class Joiner:
             return []
         self._waiting.discard(peer)
         self._offers[peer] = offer
+        self.trained_max = max(self.trained_max, offer.trained)
         return self.tick(now_s, neighbours)
 
     def failed(

@@ -337,3 +337,20 @@ def test_an_amendment_lets_the_experts_train_again():
         assert (await exported(nodes[1]), warnings(nodes[1])) == (hash_at("after"), "")
 
     play(scenario)
+
+
+def test_replacements_repeat_the_advice_of_the_surviving_member():
+    async def scenario(world):
+        run, (a, b, c) = await start(world, KINDS["moe"].with_keys({"training.steps": 400}), 10)
+        await a.kill()
+        await b.kill()
+        await trio.sleep(5)
+        new = [world.node(name) for name in "de"]
+        for node in new:
+            await run.join(node, c)
+        await trio.sleep(120)
+        for node in (c, *new):
+            assert "resume --force" in node.progress.waiting_for
+            assert not any("--new-swarm" in line for line in node.log)
+
+    play(scenario)

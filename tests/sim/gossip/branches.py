@@ -51,7 +51,7 @@ _EXCUSED: Final = {
     "pushes.Pushes.failed: if ended is None: yes": _SHELL,
     "pushes.Pushes._end: if ended is None: yes": _SHELL,
     "gossip.Gossip._drain: if self._leave_by_s is not None: yes": "a simulated peer is told to leave once",
-    "gossip.Gossip._started: if self._trained < self._trained_min or self.awaits_holder: yes":
+    "gossip.Gossip._started: if self._trained < self._trained_min or needs_model: yes":
         "simulated peers have data; tests/node/test_late_member.py has one without",
     "gossip.Gossip._leave: if self._left: yes": "a guard: whoever has left takes no event that comes here",
     "joining.Joiner.fetched: if self.done or self._fetching != event.peer: yes":
