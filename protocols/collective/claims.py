@@ -23,6 +23,8 @@ class Claim:
     """Steps or samples. An update may grow in proportion."""
     batch: int = 1
     """Work per step."""
+    may_be_empty: bool = False
+    """A member without work, as after adopting a state, claims one step to complete the group."""
 
     def allowance(self, other: Claim) -> float:
         """Return how many times longer than the other's this update may be, on the same data."""
@@ -32,7 +34,8 @@ class Claim:
 
 def by_steps(steps: int, member: Member) -> Claim:
     """Accept no more than the steps that have passed since the last average."""
-    return Claim(min(member.weight, steps), min(member.weight, _MISSED_MAX * steps))
+    work = min(member.weight, _MISSED_MAX * steps)
+    return Claim(min(member.weight, steps), work, may_be_empty=work <= 1 < steps)
 
 
 def by_quota(steps: int, batch: int, member: Member) -> Claim:

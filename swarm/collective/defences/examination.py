@@ -297,13 +297,15 @@ class Examination:
         group = averaged.group
         claims = list(map(self._claim_of, averaged.members))
         work = [claim.work for claim in claims]
+        idle = {i for i, c in enumerate(claims) if c.may_be_empty and not inputs.sizes[i]}
+        others = {index for index, done in enumerate(work) if done} - idle - {own}
         factors = torch.tensor(
             [[1 / c.allowance(claims[own]), 1.0] if c.work else [0.0, 0.0] for c in claims]
         )
         pairs = torch.stack([inputs.sketches, inputs.sketches[own].expand(len(group), -1)], dim=1)
         pairs *= factors[:, :, None]
         now, summed = (
-            {index: item for index, item in found.items() if index != own and work[index]}
+            {index: item for index, item in found.items() if index in others}
             for found in (compare(pairs), track.updates.add(self._tracked_of(group), pairs))
         )
         noise = track.noise

@@ -46,12 +46,23 @@ class Harm:
 
 
 class Scorer:
+    """Args:
+    has_subjects: the data at hand may be on another subject than an honest member's.
+    """
+
     def __init__(
-        self, outer: OuterMethod, evaluator: Evaluator, margin: Margin, rng: random.Random
+        self,
+        outer: OuterMethod,
+        evaluator: Evaluator,
+        margin: Margin,
+        rng: random.Random,
+        *,
+        has_subjects: bool = False,
     ) -> None:
         self._outer = outer
         self._evaluator = evaluator
         self._margin = margin
+        self._lenient_margin = OTHER_DATA if has_subjects else margin
         self._next_batch = rng.randrange(_BATCHES_MAX)
         self._probe: Batch | None = None
         self._probe_rounds = 0
@@ -96,7 +107,7 @@ class Scorer:
         Args:
           strict: allow only a small rise, whatever the data. Many large ones would ruin the model.
         """
-        margin = SAME_DATA if strict else self._margin
+        margin = SAME_DATA if strict else self._lenient_margin
         self._probe, batch = None, self._new_batch()
         harm = self._harm(fragment, mean, own, margin, [batch])
         if harm.mean and (batches := self._confirming(batch)):

@@ -106,7 +106,9 @@ class Screening(Defence):
         self._scorer: Scorer | None = None
         if evaluator := replica.learner.evaluator:
             margin = SAME_DATA if self._same_data else OTHER_DATA
-            self._scorer = Scorer(replica.outer, evaluator, margin, rng)
+            self._scorer = Scorer(
+                replica.outer, evaluator, margin, rng, has_subjects=context.run.data.is_streamed
+            )
             self.computes_loss = True
         self._lead: LeadSample | None = None
         if context.run.data.is_streamed and isinstance(replica.learner, Learner):
