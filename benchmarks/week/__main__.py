@@ -21,9 +21,11 @@ from typing import Any
 if __name__ == "__main__" and sys.flags.hash_randomization:  # sets must have the same order
     os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
 
+from benchmarks.week.checks.quality import compare_models, reference_of
+from benchmarks.week.exemptions import Exemption
 from benchmarks.week.findings import FAILURES, Findings
-from benchmarks.week.plans import MODES, plan_of
-from benchmarks.week.week import play_week
+from benchmarks.week.plans import MODES, plan_of, store, stored_seeds
+from benchmarks.week.week import play_events, play_week
 from murmura.node.machine.host.limits import processor
 from murmura.swarm.system.calls import usable_cores
 from testkit.world.world import load_modules
@@ -35,6 +37,8 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=100, help="the modes take turns")
     parser.add_argument("--first", type=int, default=1000, help="the first seed")
     parser.add_argument("--only", type=int, nargs="+", metavar="SEED", help="in place of a range")
+    parser.add_argument("--stored", action="store_true", help="play the stored weeks instead")
+    parser.add_argument("--store", action="store_true", help="store the events of failing weeks")
     parser.add_argument("--mode", choices=MODES, nargs="+", default=MODES, help="skip the others")
     parser.add_argument("--replay", type=int, metavar="SEED", help="show one week and its logs")
     parser.add_argument("--logs", type=Path, metavar="DIR", help="write each week's log there")
@@ -47,11 +51,16 @@ def main() -> int:
     if options.logs:
         options.logs.mkdir(parents=True, exist_ok=True)
     seeds = options.only or range(options.first, options.first + options.seeds)
+    if options.stored:
+        seeds = stored_seeds()
     chosen = [seed for seed in seeds if _mode_of(seed) in options.mode]
     if not chosen:
         parser.error("none of these seeds has that mode: raise --seeds")
     result = _play_all(chosen, options.jobs, options.logs, is_quiet=options.json)
     print(json.dumps(result | processor()))
+    if options.store:
+        for seed in result["failed_seeds"]:
+            store(seed)
     return 1 if result["failed_seeds"] else 0
 
 
@@ -61,10 +70,15 @@ def _play_all(
     started_s = time.monotonic()
     failures = Counter[str]()
     counts = Counter[str]()
+    exemptions = Counter[Exemption]()
     failed = {}
     load_modules()
     with ProcessPoolExecutor(jobs) as pool:
+        kinds = sorted({plan_of(seed).kind for seed in seeds})
+        references = {kind: pool.submit(reference_of, kind) for kind in kinds}
         for seed, findings in zip(seeds, pool.map(partial(_play, logs), seeds), strict=True):
+            compare_models(findings, references[plan_of(seed).kind].result())
+            exemptions.update(findings.exemptions)
             failures.update(findings.failures.keys())
             counts += findings.counts
             if findings.failures:
@@ -81,6 +95,7 @@ def _play_all(
         "seat_seeds": sum(plan_of(seed).kind.endswith("seats") for seed in seeds),
         **{kind: failures[kind] for kind in FAILURES},
         "events": dict(sorted(counts.items())),
+        "exemptions": {each.name.lower(): exemptions[each] for each in Exemption},
         "failed_seeds": failed,
         "seconds": round(time.monotonic() - started_s, 1),
     }
@@ -94,7 +109,7 @@ def _play(logs: Path | None, seed: int) -> Findings:
     """A week whose simulation crashes has not finished."""
     try:
         with open(logs / f"{seed}.log" if logs else os.devnull, "wb") as file:
-            return play_week(plan_of(seed), seed, log_to=file.fileno())
+            return play_events(plan_of(seed), seed, log_to=file.fileno())
     except (AssertionError, EOFError) as error:
         return Findings({"unfinished": repr(error)[-600:]})
 

@@ -1,24 +1,26 @@
-"""For each mode that splits its model: how a host turns faulty, and whom a member blames."""
+"""For each mode: how a member turns faulty, and whom a member blames."""
 
 from __future__ import annotations
 
 import logging
-import random
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from functools import partial
 from typing import Final
 from unittest import mock
 
+from benchmarks.week.group import Group
 from murmura.protocols.pipeline.audits import disputes
 from testkit.attacks import experts, stages
-from testkit.world.faulty_stages import set_fault
+from testkit.world.faulty_learners import reverse_gradients
+from testkit.world.faulty_stages import named, set_fault
 from testkit.world.node import Node
 
 log = logging.getLogger(__name__)
 
 _SUSPENSION_S: Final = 60.0
 """Of a stage's host. A week's runs take minutes."""
+_GROSS_FAULTS: Final = ("negated gradient", "no backward pass")
+"""No audit can pass them. The others may stay within the tolerance while adapters are small."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,14 +28,30 @@ class HostFaults:
     """All three are called only for a node that runs the mode."""
 
     is_host: Callable[[Node], bool]
-    inject: Callable[[Node, random.Random], Callable[[], None]]
+    inject: Callable[[Node, Group], Callable[[], None]]
     """Returns the repair, which may be called after the node's process has ended."""
-    blamed: Callable[[Node], Collection[str]]
+    blamed: Callable[[Node], Collection[str]] = lambda node: ()
     """The IDs of the hosts that this node has accused or excluded."""
 
 
-def _inject_into_experts(node: Node, rng: random.Random) -> Callable[[], None]:
-    name = rng.choice(list(experts.FAULTS))
+def _inject_into_learner(node: Node, group: Group) -> Callable[[], None]:
+    """The fault rests while the member is not outnumbered, because nothing is promised then."""
+
+    def is_outnumbered() -> bool:
+        others = (each for each in group.reachable_from(node) if each is not node)
+        return sum(map(_is_training, others)) >= 2
+
+    log.info("the gradients of %s turn faulty", node)
+    return reverse_gradients(node, is_outnumbered)
+
+
+def _is_training(node: Node) -> bool:
+    progress = node.progress
+    return bool(progress.samples_trained) and progress.role != "standby" and not progress.finished
+
+
+def _inject_into_experts(node: Node, group: Group) -> Callable[[], None]:
+    name = group.rng.choice(list(experts.FAULTS))
     log.info("the experts of %s turn faulty: %s", node, name)
     return experts.inject(node.mode._peer.server, experts.FAULTS[name])
 
@@ -43,12 +61,19 @@ def _blamed_for_experts(node: Node) -> list[str]:
     return [row["peer_id"] for row in placing.accusing.suspects()] if placing else []
 
 
-def _inject_into_stage(node: Node, rng: random.Random) -> Callable[[], None]:
-    name = rng.choice(list(stages.FAULTS))
+def _inject_into_stage(node: Node, group: Group) -> Callable[[], None]:
+    name = group.rng.choice(list(stages.FAULTS))
     log.info("the stage of %s turns faulty: %s", node, name)
     mock.patch.object(disputes, "SUSPENSION_S", _SUSPENSION_S).start()
     set_fault(node, stages.FAULTS[name])
-    return partial(set_fault, node, stages.SOUND)
+    group.has_subtle_fault |= name not in _GROSS_FAULTS
+
+    def repair() -> None:
+        set_fault(node, stages.SOUND)
+        is_caught = any(str(node.peer_id) in named(each, "suspensions") for each in group.online())
+        group.has_subtle_fault |= not (is_caught or node.progress.finished)
+
+    return repair
 
 
 def _blamed_for_stages(node: Node) -> list[str]:
@@ -58,14 +83,11 @@ def _blamed_for_stages(node: Node) -> list[str]:
     return [str(each.subject.host) for each in (*accused, *audits.core.suspensions)]
 
 
-def awaits_faulty_host(node: Node) -> bool:
-    """Tell whether a run is halted by an accusation, or may lack the host that it has excluded."""
-    if node.mode and node.mode.name == "moe":
-        return bool(_blamed_for_experts(node) and node.mode._is_full)
-    return bool(node.mode and node.mode.name == "pipeline" and _blamed_for_stages(node))
-
-
+_LEARNER_FAULTS: Final = HostFaults(is_host=_is_training, inject=_inject_into_learner)
 HOST_FAULTS: Final = {
+    "collective": _LEARNER_FAULTS,
+    "gossip": _LEARNER_FAULTS,
+    "routed": _LEARNER_FAULTS,
     "pipeline": HostFaults(
         is_host=lambda node: bool(node.mode.parts()),
         inject=_inject_into_stage,
@@ -80,4 +102,4 @@ HOST_FAULTS: Final = {
 
 
 def faults_of(node: Node) -> HostFaults | None:
-    return HOST_FAULTS.get(node.mode.name) if node.mode else None
+    return HOST_FAULTS[node.mode.name] if node.mode else None

@@ -12,7 +12,7 @@ from typing import Final, Literal, get_args
 import trio
 
 from benchmarks.week.findings import Findings
-from murmura.protocols.founding import ADMISSION
+from benchmarks.week.forcing import Forcing
 from murmura.protocols.ids import PeerID
 from testkit.world.kinds import Kind, Run
 from testkit.world.node import Node
@@ -22,9 +22,10 @@ from testkit.world.world import World
 Setup = Literal["team", "job", "relay", "guests"]
 """Members follow a queue, exit with an export, connect through a relay, or need to be admitted."""
 SETUPS: Final[tuple[Setup, ...]] = get_args(Setup)
-_DISPUTE_S: Final = 120.0
 MEMBERS_MIN: Final = 3
 MEMBERS_MAX: Final = 5
+BASE_MODEL: Final = Path("base")
+"""A copy of the founder's, which outlasts its machine."""
 
 
 class Group:
@@ -46,15 +47,19 @@ class Group:
         self.to_undo: list[tuple[Node, str]] = []
         """The commands that end an exclusion."""
         self.has_lost_disk = False
+        self.forcing = Forcing(self.findings)
+        self.short_of_room: set[object] = set()
+        """The processes that have run on a full disk."""
         self.faulty: Node | None = None
         """The one member that has computed wrongly, at any time."""
+        self.has_subtle_fault = False
+        """It may have passed an audit, or has ended before one."""
         self.device_repairs = ExitStack()
         self.editions: dict[Node, int] = {}
         """How often each member has corrected its own data."""
         self._two_devices = two_devices
         self._admitted: set[PeerID] = set()
         """The further nodes that the owner has been asked to admit."""
-        self._disputed_s: dict[Node, float] = {}
         self._lines: dict[Node, str] = {}
 
     async def start(self) -> None:
@@ -65,6 +70,8 @@ class Group:
         found = self.run.train if founder.verb == "train" else self.run.found
         await found(founder, f"{relay} {self._flags(founder)}")
         self._lines[founder] = founder.line
+        if self.run.kind.base is not None:
+            shutil.copytree(founder.files / f"{self.run.name}-base", BASE_MODEL)
         await self.world.until(self.online)
         await self.repair()
         if self._two_devices:  # its further node may need to be admitted
@@ -94,7 +101,8 @@ class Group:
         apart = self.world.internet.apart
         if self.relay and node.name in apart:
             return [node]
-        return [each for each in self.online() if (each.name in apart) == (node.name in apart)]
+        side = [each for each in self.online() if (each.name in apart) == (node.name in apart)]
+        return [each for each in side if {node.name, each.name} != self.world.internet.broken_link]
 
     def waits_for_room(self, node: Node) -> bool:
         """Tell whether a node reports that it delays a restart, which would lose unsaved results."""
@@ -104,12 +112,15 @@ class Group:
     def is_full(self, node: Node) -> bool:
         return node.state_dir in self.world.disks.full
 
+    def note_full_disks(self) -> None:
+        self.short_of_room.update(node.daemon for node in self.members if self.is_full(node))
+
     def job_export(self, node: Node) -> Path:
         return node.files / "result"
 
     # --- what they do ---
 
-    async def add_member(self) -> Node | None:
+    async def add_member(self, flags: str = "") -> Node | None:
         """A newcomer needs an invite, and is on the side of the member that gives it."""
         world = self.world
         hosts = [node for node in self.online() if node.run and node not in self.busy]
@@ -120,7 +131,7 @@ class Group:
         node.verb = self.joining_verb
         if host.name in world.internet.apart:
             world.internet.partition(node.name, *world.internet.apart)
-        if not await self._join(node, host):
+        if not await self._join(node, host, flags):
             return None
         self.members.append(node)
         self.findings.note("newcomers", node)
@@ -152,14 +163,19 @@ class Group:
                 self.to_undo.remove((node, line))
 
     async def repair(self, *, stays: bool = False) -> None:
-        """End every fault, and replace those who have left. Does not wait for the recovery."""
+        """End every fault but wrong clocks, and replace those who have left, without waiting."""
         self.world.internet.partition()
+        self.world.internet.break_link()
+        self.note_full_disks()
         self.world.disks.full.clear()
         self.device_repairs.close()
         if self.relay and not self.relay.is_running:
             self.relay.start()
         for node in self.rng.sample(self.members, len(self.members)):
             await self._repair_machine(node, stays)
+        await self.forcing.follow_advice(
+            self.active(), self.faulty, has_lost_disk=self.has_lost_disk
+        )
         await trio.sleep(2.0)
         await self.end_exclusions()
         while len(self.members) < MEMBERS_MIN and await self.add_member():
@@ -178,41 +194,21 @@ class Group:
             await node.stop()
         elif node.is_paused:
             await node.murmura("resume")
-        elif self._is_left_disputed(node):
-            await node.murmura("resume --force")
-        elif self.has_lost_disk and "resume --force" in str(node.progress):
-            await self._force(node)
         elif self._needs_invite(node) and (hosts := [n for n in self.online() if n.run]):
             await node.stop()
             await self._join(node, hosts[0])
         self.bring_back(node, stays=stays)
 
-    def _is_left_disputed(self, node: Node) -> bool:
-        """Operators dismiss an accusation that no member can confirm, since the host is repaired."""
-        if "to decide an accusation" not in str(node.progress.waiting_for):
-            self._disputed_s.pop(node, None)
-            return False
-        since_s = self._disputed_s.setdefault(node, trio.current_time())
-        return node is not self.faulty and trio.current_time() > since_s + _DISPUTE_S
-
-    async def _force(self, node: Node) -> None:
-        """Follow the advice in a node's status, which may be meant for another member."""
-        finished = [each for each in self.active() if each.progress.finished]
-        if node.progress.waiting_for != ADMISSION:
-            await node.murmura("resume --force")
-        elif finished and not any(each.progress.in_run for each in self.active()):
-            await finished[0].murmura("resume --force")
-
     def _needs_invite(self, node: Node) -> bool:
         """The member that has invited it may have left before it could join."""
         return bool(node.participation) and not node.run and len(self._lines) > len(self.members)
 
-    async def _join(self, node: Node, host: Node) -> bool:
+    async def _join(self, node: Node, host: Node, flags: str = "") -> bool:
         invite = await host.murmura("invite")
         if invite.code != 0:
             return False
         code = next(word for word in invite.stdout.split() if word.startswith("murmura1"))
-        self.run.start_node(node, f"--join {code} {self._flags(node)}")
+        self.run.start_node(node, f"--join {code} {self._flags(node)} {flags}")
         self._lines[node] = node.line
         return True
 

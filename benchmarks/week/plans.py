@@ -1,12 +1,15 @@
 """What each seed plays. Consecutive seeds cycle through the modes, their kinds and the setups.
 
 The first event cycles too, so that each mode meets each common one. All others are drawn.
+A seed with a file in `stored/` plays the events in that file instead.
 """
 
 from __future__ import annotations
 
+import json
 import random
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
 from typing import Final
 
 from benchmarks.week.events.table import EVENTS
@@ -15,6 +18,7 @@ from murmura.node.modes import info_of
 from testkit.world.kinds import KINDS
 
 MODES: Final = tuple(dict.fromkeys(kind.mode for kind in KINDS.values()))
+STORED: Final = Path(__file__).parent / "stored"
 _TWO_DEVICES: Final = ("", "", "", "a", "b")
 
 
@@ -43,6 +47,8 @@ class Plan:
     has_questions: bool = False
     uses_join: bool = False
     """Members type `murmura join` instead of `murmura run`."""
+    has_failover: bool = False
+    """Before the first pair, most machines die together and are replaced by empty ones."""
 
     @property
     def verbs(self) -> tuple[str, str]:
@@ -54,6 +60,26 @@ class Plan:
 
 
 def plan_of(seed: int) -> Plan:
+    path = STORED / f"{seed}.json"
+    if not path.exists():
+        return _draw(seed)
+    fields = json.loads(path.read_text())
+    for name in ("in_training", "after_the_end"):
+        fields[name] = tuple(Pair(**pair) for pair in fields[name])
+    return Plan(**fields)
+
+
+def store(seed: int) -> None:
+    """Keep a seed's events, whatever becomes of the table from which they were drawn."""
+    text = json.dumps(asdict(plan_of(seed)), indent=1)
+    (STORED / f"{seed}.json").write_text(f"{text}\n")
+
+
+def stored_seeds() -> list[int]:
+    return sorted(int(path.stem) for path in STORED.glob("*.json"))
+
+
+def _draw(seed: int) -> Plan:
     rng = random.Random(f"plan {seed}")
     turn, mode = divmod(seed, len(MODES))
     kinds = [name for name, kind in KINDS.items() if kind.mode == MODES[mode]]
@@ -83,4 +109,5 @@ def plan_of(seed: int) -> Plan:
         two_devices,
         has_questions,
         uses_join=turn % 7 in (3, 4),
+        has_failover=progress < 0.9 and rng.random() < 0.4,
     )

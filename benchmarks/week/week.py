@@ -13,8 +13,10 @@ from benchmarks.week.asking import keep_asking
 from benchmarks.week.checks.health import LOOK_S
 from benchmarks.week.checks.holdings import revision_of, run_of
 from benchmarks.week.checks.observer import SETTLE_S, Observer
+from benchmarks.week.checks.quality import compare_models, reference_of
 from benchmarks.week.events.scene import InapplicableError, Scene
 from benchmarks.week.events.table import EVENTS
+from benchmarks.week.failover import play_failover
 from benchmarks.week.findings import Findings
 from benchmarks.week.group import Group
 from benchmarks.week.plans import Pair, Plan
@@ -34,6 +36,14 @@ _REPAIR_S: Final = 20.0
 
 
 def play_week(plan: Plan, seed: int, *, log_to: int = STDERR) -> Findings:
+    findings = play_events(plan, seed, log_to=log_to)
+    if findings.models and not findings.failures:
+        compare_models(findings, reference_of(plan.kind))
+    return findings
+
+
+def play_events(plan: Plan, seed: int, *, log_to: int = STDERR) -> Findings:
+    """Play a week without `compare_models`, whose undisturbed run many weeks can share."""
     return play(lambda world: _Week(world, plan, seed).play(), seed, log_to=log_to)
 
 
@@ -75,6 +85,8 @@ class _Week:
             await trio.sleep(_LATE_S)
             await group.add_member()
         await self._world.until(lambda: any(map(self._has_progressed, group.members)))
+        if plan.has_failover:
+            await play_failover(Scene(group, self._observer))
         if plan.setup == "team" and group.rng.random() < 0.3:
             await self._happen("queue")
         for pair in plan.in_training:
@@ -117,6 +129,7 @@ class _Week:
 
     async def _happen(self, name: str) -> bool:
         log.info("WEEK begins: %s [%s]", name, self._world.describe())
+        self._group.forcing.reset()
         with suppress(InapplicableError):
             await EVENTS[name].play(Scene(self._group, self._observer))
             self._findings.note(name)
@@ -135,6 +148,8 @@ class _Week:
             if await self._world.within(_REPAIR_S, self._have_finished):
                 if await self._observer.results.agree() and self._have_finished():
                     self._findings.note("ends_checked")
+                    for node in self._group.members:
+                        node.set_clock(0.0)
                     await self._observer.check_end()
                     return
                 differing_s += _REPAIR_S

@@ -128,14 +128,20 @@ class _Current(threading.local):
     activity: Activity | None = None
 
 
+@dataclass(slots=True)
+class _Work:
+    """What all threads of this process have done."""
+
+    chunks: int = 0
+
+
 _current: Final = _Current()
-_chunks = 0
+_work = _Work()
 
 
 def advance() -> None:
     """Record that a chunk of work is done. Safe on any thread; never raises."""
-    global _chunks
-    _chunks += 1
+    _work.chunks += 1
     if (activity := _current.activity) is not None:
         activity.advance()
 
@@ -148,7 +154,7 @@ def mark_waiting() -> None:
 
 def chunks_done() -> int:
     """Return a number that changes whenever any thread calls `advance`."""
-    return _chunks
+    return _work.chunks
 
 
 def check_interrupt() -> None:

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import trio
 
+from murmura.swarm.hosting import progress
 from testkit.world import threads
 
 KILLED: Final = 137
@@ -45,6 +46,8 @@ class Process:
         self.layer_s = layer_s
         self.trained_s = 0.0
         """When it last began to train a layer."""
+        self.chunks_done = 0
+        """See `swarm.hosting.progress.chunks_done`."""
         self.stdin = io.StringIO()
         self.stdout = ""
         self.stderr = ""
@@ -102,12 +105,13 @@ class Scheduler(trio.abc.Instrument):
 
 
 def install() -> None:
-    """Give each process its own environment, input, output, file locks and module-level locks."""
+    """Give each process its own environment, input, output, locks and count of work."""
     os.environ.__class__ = _Environment
     sys.stdin = _Input()
     sys.stdout = _Output("stdout", sys.stdout)
     sys.stderr = _Output("stderr", sys.stderr)
     fcntl.flock = _flock
+    progress._work = _WorkPerProcess()
     for module in [each for name, each in sys.modules.items() if name.startswith("murmura.")]:
         for name, value in vars(module).items():
             if isinstance(value, _thread.LockType | _thread.RLock):
@@ -147,6 +151,17 @@ class _LockPerProcess:
 
     def __exit__(self, *_: object) -> None:
         self._locks[CURRENT.get()].release()
+
+
+class _WorkPerProcess:
+    @property
+    def chunks(self) -> int:
+        return process.chunks_done if (process := CURRENT.get()) else 0
+
+    @chunks.setter
+    def chunks(self, count: int) -> None:
+        if process := CURRENT.get():
+            process.chunks_done = count
 
 
 class _Input(io.StringIO):

@@ -10,8 +10,9 @@ import click
 import pytest
 
 from benchmarks.week.events.table import EVENTS
+from benchmarks.week.exemptions import Exemption
 from benchmarks.week.group import SETUPS
-from benchmarks.week.plans import plan_of
+from benchmarks.week.plans import plan_of, store, stored_seeds
 from murmura.node.commands.cli.entry import murmura
 from murmura.node.modes import MODES
 from testkit.node.processes import REPOSITORY
@@ -79,7 +80,24 @@ def test_every_mode_meets_every_setup_and_ordinary_event(mode):
     plans = [plan for plan in DEFAULT_PLANS if KINDS[plan.kind].mode == mode]
     ordinary = "stop kill sleep partition pause leave return full_disk service_crash extend"
     assert {plan.setup for plan in plans} == set(SETUPS)
-    assert drawn(plans) >= set(ordinary.split())
+    faults = "faulty_host wrong_clock clock_jump broken_link damaged_files"
+    assert drawn(plans) >= {*ordinary.split(), *faults.split()}
+    assert any(plan.has_failover for plan in plans)
+
+
+def test_a_stored_week_outlasts_a_change_of_the_generator(tmp_path, monkeypatch):
+    assert drawn(map(plan_of, stored_seeds())) <= set(EVENTS)
+    monkeypatch.setattr("benchmarks.week.plans.STORED", tmp_path)
+    kept, other = plan_of(1), plan_of(2)
+    store(1)
+    monkeypatch.setattr("benchmarks.week.plans.EVENTS", {"kill": EVENTS["kill"]})
+    assert plan_of(1) == kept
+    assert plan_of(2) != other
+
+
+def test_every_listed_exemption_is_used_by_a_check():
+    checks = "".join(path.read_text() for path in REPOSITORY.glob("benchmarks/week/checks/*.py"))
+    assert set(re.findall(r"Exemption\.(\w+)", checks)) == set(Exemption.__members__)
 
 
 @pytest.mark.slow

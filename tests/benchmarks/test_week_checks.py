@@ -9,13 +9,17 @@ import pytest
 import trio
 
 from benchmarks.week.checks.holdings import first_sound_term, run_of, whole_step
+from benchmarks.week.checks.losses import admits_loss
+from benchmarks.week.checks.quality import reference_of
 from benchmarks.week.checks.results import Results
 from benchmarks.week.findings import FAILURES
 from benchmarks.week.group import Group
 from benchmarks.week.plans import Pair, Plan
 from benchmarks.week.week import play_week
 from murmura.node.errors import NodeError
+from murmura.swarm.collective.defences.scoring import Harm
 from murmura.swarm.export import single_file
+from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.progress import advance
 from murmura.swarm.mode import Handover
 from testkit.attacks.stages import FAULTS
@@ -63,6 +67,13 @@ def drifting_exports(after):
     return drifting
 
 
+def scaled_steps(factor):
+    """Return an optimizer step that is equally wrong on all members, so that they still agree."""
+    apply = HostedModule.apply
+    return lambda hosted, gradient, *, rate: apply(hosted, gradient, rate=factor * rate)
+
+
+STEP = "swarm.hosting.module.HostedModule.apply"
 BUGS = {
     "silent_losses": (
         during("stop", "evening"),
@@ -91,6 +102,18 @@ BUGS = {
         {"node.daemon.handlers.replacing._hand_over": no_handover},
     ),
     "honest_blamed": (MIXTURE, {"moe.recompute.is_far": lambda *_: True}),
+    "honest_suspended": (
+        Plan("collective, reserve", "guests"),
+        {
+            "swarm.collective.defences.scoring.Scorer.passes_probe": lambda *_: False,
+            "swarm.collective.defences.scoring.Scorer.test": lambda *_, **__: Harm(mean=True),
+        },
+    ),
+    "failed_failovers": (
+        dataclasses.replace(MIXTURE, has_failover=True),
+        {"moe.outcome.Outcome.stop_waiting": lambda self: "injected"},
+    ),
+    "wrong_results": (GOSSIP, {STEP: scaled_steps(0.1)}),
 }
 ROUTED = Plan("routed", "relay")
 SHARDED = Plan("collective, shards", "guests")
@@ -118,9 +141,35 @@ def test_each_invariant_has_a_bug():
 @pytest.mark.parametrize("failure", BUGS)
 def test_an_injected_bug_is_caught(monkeypatch, failure):
     plan, patches = BUGS[failure]
+    if failure == "wrong_results":
+        reference_of(plan.kind)  # is cached, and must not have the bug
     for name, replacement in patches.items():
         monkeypatch.setattr(f"murmura.{name}", replacement)
     assert failure in play_week(plan, seed=0).failures
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "factor"), [("pipeline", 0.999), ("collective", 0.1), ("moe", 0.1), ("routed", 0.1)]
+)
+def test_a_wrong_result_is_caught_in_the_other_modes(monkeypatch, kind, factor):
+    reference_of(kind)
+    monkeypatch.setattr(f"murmura.{STEP}", scaled_steps(factor))
+    assert list(play_week(Plan(kind, "guests"), seed=0).failures) == ["wrong_results"]
+
+
+@pytest.mark.parametrize(
+    ("warning", "is_enough"),
+    [
+        ("the run went back 10 steps from step 14", True),
+        ("the run went back 1 step from step 3", False),
+        ("the run goes back to step 4", True),
+        ("the run went back to step 12", False),
+        ("all members skip 1 shard, and repeat other text instead", False),
+    ],
+)
+def test_a_warning_excuses_only_a_loss_of_its_size(warning, is_enough):
+    assert admits_loss(warning, version=5, lost=8) == is_enough
 
 
 @pytest.mark.slow

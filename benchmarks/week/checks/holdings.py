@@ -15,6 +15,7 @@ from murmura.node.modes import info_of
 from murmura.node.stored.run.disk import stored_spec
 from murmura.node.stored.run.last_run import last_run_of
 from murmura.node.stored.runs import amendments_of
+from murmura.protocols.collective.adaptive.planning import AdaptivePlanning
 from murmura.protocols.collective.recipe import ROUNDS_MIN
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.ids import PeerID
@@ -59,6 +60,12 @@ def round_steps(run: RunSpec) -> int:
         return 1
     spec = run.settings(CollectiveSpec)
     return math.ceil(run.training.steps / ROUNDS_MIN) if spec.recipe else spec.local_steps
+
+
+def planning_of(node: Node) -> AdaptivePlanning | None:
+    peer = node.mode._peer if node.mode and node.mode.name == "collective" else None
+    planning = peer.core.planning if peer else None
+    return planning if isinstance(planning, AdaptivePlanning) else None
 
 
 def first_sound_term(node: Node, run: RunSpec) -> int:

@@ -22,6 +22,7 @@ from benchmarks.week.checks.holdings import (
     stored_versions,
 )
 from benchmarks.week.checks.lineages import Lineages
+from benchmarks.week.exemptions import Exemption
 from benchmarks.week.group import Group
 from murmura.node.machine.host.config import NodeConfig
 from murmura.protocols.run import RunSpec
@@ -30,7 +31,8 @@ from testkit.world.node import Node
 _REPORT_S: Final = 30.0
 _UNSAVED_S: Final = 3 * NodeConfig().checkpoint_every_s
 """A killed node may lose this much: the interval of checkpoints, and a round."""
-_WARNING: Final = re.compile(r"\blost\b|given up|gave up|behind|went back|repeat|rolled back")
+_STEPS_LOST: Final = re.compile(r"(?:lost up to|went back|left|models that were) (\d+) steps?")
+_STEP_RESUMED: Final = re.compile(r"(?:back|returns) to step (\d+)")
 
 
 @dataclass(slots=True)
@@ -84,8 +86,9 @@ class Losses:
         if (run := run_of(leaver)) is None:
             return
         others = [node for node in self._group.members if node is not leaver]
-        if any(revision_of(run_of(node)) not in (None, revision_of(run)) for node in others):
-            return  # versions before and after an amendment do not compare
+        revisions = {revision_of(run_of(node)) for node in others} - {None, revision_of(run)}
+        if self._findings.excuses({Exemption.AMENDMENT_SPREADING: revisions}):
+            return
         self._findings.note("leaves_checked", leaver)
         if run.mode == "routed":
             kept = {author for node in others for author in routed_experts(node, run, aside=True)}
@@ -120,13 +123,20 @@ class Losses:
         return faults
 
     def _must_follow(self, node: Node, other: Node, step: int) -> bool:
-        """With the exceptions of docs/reference/guarantees.md."""
         if not node.run or node.run.mode != "collective" or not live_versions(node):
             return False
         least = step - round_steps(node.run)
-        if node.progress.role == "standby" or not _model_step(node) < least <= _model_step(other):
+        if not _model_step(node) < least <= _model_step(other):
             return False
-        return self._lineages.has_member(node.mode._model.histories[0].hashes[0], other.peer_id)
+        lineage_hash = node.mode._model.histories[0].hashes[0]
+        return not self._findings.excuses(
+            {
+                Exemption.STANDBY: node.progress.role == "standby",
+                Exemption.UNKNOWN_LEADER: not self._lineages.has_member(
+                    lineage_hash, other.peer_id
+                ),
+            }
+        )
 
     def _look_at(self, node: Node, run: RunSpec) -> None:
         now_s = trio.current_time()
@@ -152,7 +162,8 @@ class Losses:
             seen = self._seen[holder, run.origin]
             if version < (saved := seen.saved.get(part, 0)) - round_steps(run):
                 text = f"{node} trains {part} at step {version}, and {holder} had {saved}"
-                self._expect(partial(self._has_warned, node, holder), text)
+                lost = saved - round_steps(run) - version
+                self._expect(partial(self._has_warned, node, holder, version, lost), text)
 
     def _adopted(self, name: str, version: int, old: bytes, new: bytes) -> None:
         node = self._group.world.nodes[name]
@@ -163,7 +174,8 @@ class Losses:
         self._seen.pop((node, node.run.origin), None)
 
         def is_reported() -> bool:
-            if node.daemon is not daemon or node not in self._group.online():
+            has_stopped = node.daemon is not daemon or node not in self._group.online()
+            if self._findings.excuses({Exemption.STOPPED_BEFORE_WARNING: has_stopped}):
                 return True
             rows = node.status()["services"].get("collective", {}).get("abandoned", ())
             return any(row["step"] == version for row in rows)
@@ -174,10 +186,23 @@ class Losses:
     def _expect(self, is_reported: Callable[[], bool], text: str) -> None:
         self._unreported.append((time.monotonic(), is_reported, text))
 
-    def _has_warned(self, node: Node, holder: Node) -> bool:
-        if node not in self._group.active():
-            return True
-        return any(map(_WARNING.search, (*node.progress.warnings, *holder.progress.warnings)))
+    def _has_warned(self, node: Node, holder: Node, version: int, lost: int) -> bool:
+        warnings = "\n".join((*node.progress.warnings, *holder.progress.warnings))
+        return admits_loss(warnings, version=version, lost=lost) or self._findings.excuses(
+            {
+                Exemption.STOPPED_BEFORE_WARNING: node not in self._group.active(),
+                Exemption.LOSS_OF_UNKNOWN_SIZE: "may have lost later steps" in warnings,
+            }
+        )
+
+
+def admits_loss(warnings: str, *, version: int, lost: int) -> bool:
+    """Tell whether warnings cover a loss of this many steps, by a part that is now at `version`."""
+    return (
+        any(int(steps) >= lost for steps in _STEPS_LOST.findall(warnings))
+        or any(int(step) <= version for step in _STEP_RESUMED.findall(warnings))
+        or "lost all earlier training" in warnings
+    )
 
 
 def _newest_stored(node: Node, run: RunSpec) -> dict[str, int]:

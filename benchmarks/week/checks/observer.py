@@ -7,9 +7,10 @@ from typing import Final
 
 import trio
 
-from benchmarks.week.checks.blame import check_blame
+from benchmarks.week.checks.blame import Blame
 from benchmarks.week.checks.health import LOOK_S, Health
 from benchmarks.week.checks.losses import Losses
+from benchmarks.week.checks.quality import record_models
 from benchmarks.week.checks.results import Results
 from benchmarks.week.checks.routed import RoutedExperts
 from benchmarks.week.findings import Failure
@@ -29,6 +30,7 @@ class Observer:
         self.losses = Losses(group)
         self.results = Results(group)
         self.routed = RoutedExperts(group)
+        self._blame = Blame(group)
 
     async def run(self) -> None:
         while True:
@@ -36,7 +38,8 @@ class Observer:
             self.health.look()
             self.losses.look()
             self.routed.look()
-            check_blame(self._group)
+            self._blame.look()
+            self._group.note_full_disks()
 
     def forget(self, node: Node) -> None:
         """Call before an event deletes what a node has stored."""
@@ -57,6 +60,7 @@ class Observer:
 
     async def check_end(self) -> None:
         """All members have finished with one model."""
+        await record_models(self._group, self.results.exports)
         await self._expect("silent_losses", self.results.unstored, SETTLE_S)
         await self._expect("silent_losses", self.routed.differences, SETTLE_S)
         await self._expect("false_health_reports", self.health.problems, SETTLE_S)
@@ -64,6 +68,7 @@ class Observer:
         await self._expect("unfinished", self.results.unended, STALL_S)
         self.results.check_jobs()
         self.health.look()
+        self._blame.look()
 
     async def _expect(
         self, kind: Failure, faults: Callable[[], Iterator[str]], seconds: float

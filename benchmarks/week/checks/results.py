@@ -18,6 +18,7 @@ from benchmarks.week.checks.holdings import (
     run_of,
     whole_step,
 )
+from benchmarks.week.exemptions import Exemption
 from benchmarks.week.group import Group
 from murmura.node.stored.exports.destination import exported_step
 from murmura.protocols.evidence import ROWS_MIN
@@ -35,6 +36,8 @@ class Results:
     def __init__(self, group: Group) -> None:
         self._group = group
         self._findings = group.findings
+        self.exports: dict[Node, Path] = {}
+        """Each member's last export of a final model."""
         self._numbers = itertools.count()
         self._final: dict[object, str] = {}
         """The hash of each revision's final model."""
@@ -53,13 +56,15 @@ class Results:
         if node.is_asleep or (run := run_of(node)) is None:
             return None
         must_succeed = self._has_model(node, run)
+        exemptions = self._export_exemptions(node, run)
+        self.exports.pop(node, None)
         life = (node.daemon, node.participation)
         path = node.files / f"export-{next(self._numbers)}"
         command = await node.murmura(f"export {path}")
         if node.daemon is not life[0] or node.participation is not life[1]:
             return await self.export(node)  # it has restarted meanwhile
         self._findings.counts["exports"] += 1
-        if command.code != 0 and must_succeed:
+        if command.code != 0 and not self._findings.excuses(exemptions) and must_succeed:
             self._findings.fail("failed_exports", f"{node} stores a model, and says {command}")
         if command.code != 0:
             return None
@@ -67,6 +72,7 @@ class Results:
             if (node, revision_of(run_of(node, newest=True))) in self._finishers:
                 self._findings.fail("damaged_results", f"{node} had finished, and says {command}")
             return None
+        self.exports[node] = path
         return self._compare(run, path)
 
     async def agree(self) -> bool:
@@ -87,8 +93,9 @@ class Results:
             run = run_of(node)
             if run is None or run.mode == "routed":
                 continue
-            # `agree` has compared its export. A full disk may have refused the others' parts.
-            if has_final_model(node, run) or (node.has_ended_job and run.mode in SPLIT_MODES):
+            had_no_room = node.has_ended_job and node.daemon in self._group.short_of_room
+            exemptions = {Exemption.JOB_ON_FULL_DISK: had_no_room and run.mode in SPLIT_MODES}
+            if has_final_model(node, run) or self._findings.excuses(exemptions):
                 self._holders.add((node, run.name, first_sound_term(node, run)))
                 self._finishers.add((node, revision_of(run)))
             else:
@@ -109,7 +116,7 @@ class Results:
         for node in group.active():
             if (node, revision_of(run_of(node, newest=True))) not in self._finishers:
                 continue
-            if group.waits_for_room(node):
+            if self._findings.excuses({Exemption.FULL_DISK: group.waits_for_room(node)}):
                 continue
             if not node.progress.finished:
                 yield f"{node} stores the final model, and waits for {node.progress.waiting_for}"
@@ -122,7 +129,9 @@ class Results:
         for node in self._group.stopped():
             if "--export" in node.line and node.exit_code == 0 and (run := run_of(node)):
                 self._findings.counts["job_exports"] += 1
-                if self._has_saved_better(node, run):
+                if self._findings.excuses(
+                    {Exemption.BEST_MODEL: self._has_saved_better(node, run)}
+                ):
                     continue
                 if (node, revision_of(run)) in self._finishers or run.mode in SPLIT_MODES:
                     self._compare(run, self._group.job_export(node))
@@ -142,10 +151,19 @@ class Results:
         path = self._group.job_export(node)
         return node.verb != "run" and step is not None and exported_step(path, run) == step
 
+    def _export_exemptions(self, node: Node, run: RunSpec) -> dict[Exemption, object]:
+        if run.mode != "routed":
+            return {
+                Exemption.STEPS_UNDONE: whole_step(node, run) and not self._has_model(node, run)
+            }
+        return {
+            Exemption.NO_BASE_MODEL: not (folder_of(node, run) / "model").exists(),
+            Exemption.EXCLUSION: bool(self._group.to_undo),
+        }
+
     def _has_model(self, node: Node, run: RunSpec) -> bool:
         if run.mode == "routed":
-            has_base = (folder_of(node, run) / "model").exists()
-            return has_base and bool(routed_experts(node, run)) and not self._group.to_undo
+            return bool(routed_experts(node, run))
         term = first_sound_term(node, run)
         if whole_step(node, run, term):
             self._holders.add((node, run.name, term))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from benchmarks.week.checks.holdings import folder_of, routed_experts
+from benchmarks.week.exemptions import Exemption
 from benchmarks.week.group import Group
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
@@ -54,16 +55,25 @@ class RoutedExperts:
         online = {node: run for node, run in self._online().items() if not group.is_full(node)}
         experts = {node: routed_experts(node, run) for node, run in online.items()}
         for node, ours in experts.items():
-            if ExpertStore(folder_of(node, online[node])).byte_count() is None:
-                continue  # it has never loaded the model, and cannot check an expert
-            if node in self._restored and group.reachable_from(node) == [node]:
-                continue  # only the others know what it has decided since its backup
+            found = []
             for other in filter(online.__contains__, group.reachable_from(node)):
                 if experts[other] != ours and not other.is_paused:
-                    yield f"{node} and {other} have different experts"
+                    found.append(f"{node} and {other} have different experts")
                 is_withdrawn = self.withdrawn.get(other.peer_id, False)
                 if other.progress.finished and is_withdrawn == (other.peer_id in ours):
-                    yield f"{node} lacks the {'withdrawal' if is_withdrawn else 'expert'} of {other}"
+                    lacking = "withdrawal" if is_withdrawn else "expert"
+                    found.append(f"{node} lacks the {lacking} of {other}")
+            if found and not self._is_excused(node, online[node]):
+                yield from found
+
+    def _is_excused(self, node: Node, run: RunSpec) -> bool:
+        is_alone = self._group.reachable_from(node) == [node]
+        return self._group.findings.excuses(
+            {
+                Exemption.NO_BASE_MODEL: ExpertStore(folder_of(node, run)).byte_count() is None,
+                Exemption.ALONE_AFTER_RESTORE: node in self._restored and is_alone,
+            }
+        )
 
     def _online(self) -> dict[Node, RunSpec]:
         return {n: n.run for n in self._group.online() if n.run and n.run.mode == "routed"}

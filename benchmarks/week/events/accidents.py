@@ -10,6 +10,7 @@ import trio
 
 from benchmarks.week.events.scene import InapplicableError, Scene
 from benchmarks.week.faulty_hosts import faults_of
+from testkit.world.damage import damage, replaceable_files
 from testkit.world.inputs import SHARDS
 from testkit.world.internet import DELAY_S
 from testkit.world.node import Node
@@ -19,6 +20,7 @@ log = logging.getLogger(__name__)
 _FAULT_S: Final = 120.0
 """A device stays faulty until it is noticed, or for this long."""
 _EXCHANGE_WAIT_S: Final = 20.0
+_CLOCK_ERRORS_S: Final = (-86_400.0, -3600.0, -300.0, -10.0, 10.0, 300.0, 3600.0)
 
 
 async def kill(scene: Scene) -> None:
@@ -57,6 +59,37 @@ async def partition(scene: Scene) -> None:
     group.world.internet.partition(*map(str, side))
 
 
+async def broken_link(scene: Scene) -> None:
+    group = scene.group
+    one = scene.pick(group.online())
+    other = scene.pick(node for node in group.online() if node is not one)
+    group.world.internet.break_link(one.name, other.name)
+
+
+async def clock_jump(scene: Scene) -> None:
+    scene.pick(scene.group.online()).set_clock(scene.group.rng.choice(_CLOCK_ERRORS_S))
+
+
+async def wrong_clock(scene: Scene) -> None:
+    """A machine boots with it, so its node sees no jump."""
+    with scene.operating(scene.group.members) as node:
+        await scene.stop(node)
+        node.set_clock(scene.group.rng.choice(_CLOCK_ERRORS_S))
+        scene.group.bring_back(node)
+
+
+async def damaged_files(scene: Scene) -> None:
+    """A crash damages about half of a machine's caches and downloads. The founder has the originals."""
+    group = scene.group
+    founder = scene.operating(node for node in group.members if node is group.founder)
+    with founder, scene.operating(filter(replaceable_files, group.members)) as node:
+        await node.kill()
+        files = replaceable_files(node)
+        for path in group.rng.sample(files, (len(files) + 1) // 2):
+            damage(path)
+        group.bring_back(node)
+
+
 async def full_disk(scene: Scene) -> None:
     node = scene.pick(scene.group.online())
     log.info("the disk of %s is full", node)
@@ -77,7 +110,7 @@ async def faulty_host(scene: Scene) -> None:
     hosts = {n: faults for n in group.active() if (faults := faults_of(n)) and faults.is_host(n)}
     node = group.faulty = scene.pick(each for each in hosts if group.faulty in (None, each))
     group.device_repairs.close()
-    group.device_repairs.callback(hosts[node].inject(node, group.rng))
+    group.device_repairs.callback(hosts[node].inject(node, group))
     await group.world.within(
         _FAULT_S, lambda: group.findings.counts["faulty_hosts_named"] or node.progress.finished
     )

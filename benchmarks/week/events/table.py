@@ -9,7 +9,6 @@ from typing import Final
 
 from benchmarks.week.events import accidents, members, owner
 from benchmarks.week.events.scene import Scene
-from benchmarks.week.faulty_hosts import HOST_FAULTS
 from benchmarks.week.group import SETUPS, Setup
 from testkit.world.kinds import Kind
 
@@ -41,9 +40,13 @@ EVENTS: Final = {
     "kill_all": Event(accidents.kill_all),
     "sleep": Event(accidents.sleep, weight=2),
     "partition": Event(accidents.partition, weight=3),
+    "broken_link": Event(accidents.broken_link, weight=2),
+    "clock_jump": Event(accidents.clock_jump, weight=2),
+    "wrong_clock": Event(accidents.wrong_clock, weight=2),
+    "damaged_files": Event(accidents.damaged_files, weight=3),
     "full_disk": Event(accidents.full_disk, weight=2),
     "service_crash": Event(accidents.service_crash, weight=2),
-    "faulty_host": Event(accidents.faulty_host, weight=8, modes=tuple(HOST_FAULTS)),
+    "faulty_host": Event(accidents.faulty_host, weight=8),
     "relay_outage": Event(accidents.relay_outage, weight=3, setups=("relay",)),
     "missing_shards": Event(accidents.missing_shards, weight=4, data="shards"),
     "deleted_cache": Event(accidents.deleted_cache, weight=3, data="shards"),
