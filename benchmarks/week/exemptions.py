@@ -39,5 +39,6 @@ class Exemption(enum.Enum):
     # The result is not compared with the undisturbed one, or only by its loss.
     AMENDED = "An amendment changes the training, so only the loss compares."
     SUBTLE_FAULT = "Audits miss small faults, and those that end before they are confirmed."
+    MARKED_UNCHECKED = "The export lists every step of the faulty host as unchecked."
     FAULTY_AUTHOR = "A routed expert is its author's own work, which no other member checks."
     RUN_REPLACED = "The team has moved on to its next run."

@@ -15,7 +15,7 @@ _FAILOVER_S: Final = 900.0
 _START_S: Final = 120.0
 
 
-async def play_failover(scene: Scene) -> None:
+async def play_failover(scene: Scene, *, may_force: bool) -> None:
     """The only help is the command that a status names, given once."""
     group = scene.group
     await group.world.within(_START_S, lambda: all(node.step for node in group.members))
@@ -39,7 +39,7 @@ async def play_failover(scene: Scene) -> None:
     while not _has_continued(group, reached):
         if trio.current_time() > deadline_s:
             group.findings.fail("failed_failovers", group.world.describe())
-        if not group.findings.counts["forced"]:
+        if may_force and not group.findings.counts["forced"]:
             await group.forcing.follow_advice(group.active(), None, has_lost_disk=True)
         await trio.sleep(LOOK_S)
 

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 from unittest import mock
+
+from torch import Tensor
 
 from benchmarks.week.group import Group
 from murmura.protocols.pipeline.audits import disputes
 from testkit.attacks import experts, stages
+from testkit.world import threads
 from testkit.world.faulty_learners import reverse_gradients
 from testkit.world.faulty_stages import named, set_fault
 from testkit.world.node import Node
@@ -65,14 +68,23 @@ def _inject_into_stage(node: Node, group: Group) -> Callable[[], None]:
     name = group.rng.choice(list(stages.FAULTS))
     log.info("the stage of %s turns faulty: %s", node, name)
     mock.patch.object(disputes, "SUSPENSION_S", _SUSPENSION_S).start()
-    set_fault(node, stages.FAULTS[name])
+    fault = stages.FAULTS[name]
     group.has_subtle_fault |= name not in _GROSS_FAULTS
+
+    async def note_step() -> None:
+        group.faulty_steps.add(node.step + 1)
+
+    def grad_y(gradient: Tensor) -> Tensor:
+        threads.wait(note_step)
+        return fault.grad_y(gradient)
 
     def repair() -> None:
         set_fault(node, stages.SOUND)
         is_caught = any(str(node.peer_id) in named(each, "suspensions") for each in group.online())
-        group.has_subtle_fault |= not (is_caught or node.progress.finished)
+        may_pass_later = node in group.members and not node.progress.finished
+        group.has_subtle_fault |= may_pass_later and not is_caught
 
+    set_fault(node, replace(fault, grad_y=grad_y))
     return repair
 
 

@@ -52,6 +52,8 @@ class Group:
         """The processes that have run on a full disk."""
         self.faulty: Node | None = None
         """The one member that has computed wrongly, at any time."""
+        self.faulty_steps: set[int] = set()
+        """Those of a pipeline that it has worked on meanwhile."""
         self.has_subtle_fault = False
         """It may have passed an audit, or has ended before one."""
         self.device_repairs = ExitStack()

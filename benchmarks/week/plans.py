@@ -49,6 +49,8 @@ class Plan:
     """Members type `murmura join` instead of `murmura run`."""
     has_failover: bool = False
     """Before the first pair, most machines die together and are replaced by empty ones."""
+    is_unattended: bool = False
+    """The run has `--failover`, so that failover gets no command."""
 
     @property
     def verbs(self) -> tuple[str, str]:
@@ -110,4 +112,5 @@ def _draw(seed: int) -> Plan:
         has_questions,
         uses_join=turn % 7 in (3, 4),
         has_failover=progress < 0.9 and rng.random() < 0.4,
+        is_unattended=rng.random() < 0.4,
     )

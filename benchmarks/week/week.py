@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import random
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 import trio
@@ -51,9 +52,10 @@ class _Week:
     def __init__(self, world: World, plan: Plan, seed: int) -> None:
         self._world = world
         self._plan = plan
-        self._group = Group(
-            world, KINDS[plan.kind], plan.setup, random.Random(seed), plan.two_devices
-        )
+        kind = KINDS[plan.kind]
+        if plan.is_unattended:
+            kind = replace(kind, options=f"{kind.options} --failover 1")
+        self._group = Group(world, kind, plan.setup, random.Random(seed), plan.two_devices)
         self._findings = self._group.findings
         self._observer = Observer(self._group)
 
@@ -86,7 +88,7 @@ class _Week:
             await group.add_member()
         await self._world.until(lambda: any(map(self._has_progressed, group.members)))
         if plan.has_failover:
-            await play_failover(Scene(group, self._observer))
+            await play_failover(Scene(group, self._observer), may_force=not plan.is_unattended)
         if plan.setup == "team" and group.rng.random() < 0.3:
             await self._happen("queue")
         for pair in plan.in_training:

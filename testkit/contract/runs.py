@@ -39,7 +39,8 @@ def write_run(mode, folder, owner_dir):
     else:
         model = write_family("smollm2", folder / "model", num_hidden_layers=2)
     common = ("--model", model, "--teach", "skill", "--passes", "2", "--validation", "0.3")
-    text = command(owner_dir, "new", data, *common, "--rehearse", *OPTIONS[mode]).stdout
+    features = ("--rehearse", "--failover", "10")
+    text = command(owner_dir, "new", data, *common, *features, *OPTIONS[mode]).stdout
     # This limit would make members with their own data skip the steps of an extension.
     text = re.sub(r"passes_max = \S+", "passes_max = 1e6", text)
     text, found = re.subn(

@@ -82,7 +82,7 @@ def test_every_mode_meets_every_setup_and_ordinary_event(mode):
     assert {plan.setup for plan in plans} == set(SETUPS)
     faults = "faulty_host wrong_clock clock_jump broken_link damaged_files"
     assert drawn(plans) >= {*ordinary.split(), *faults.split()}
-    assert any(plan.has_failover for plan in plans)
+    assert {plan.is_unattended for plan in plans if plan.has_failover} == {True, False}
 
 
 def test_a_stored_week_outlasts_a_change_of_the_generator(tmp_path, monkeypatch):

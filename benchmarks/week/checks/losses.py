@@ -31,7 +31,9 @@ from testkit.world.node import Node
 _REPORT_S: Final = 30.0
 _UNSAVED_S: Final = 3 * NodeConfig().checkpoint_every_s
 """A killed node may lose this much: the interval of checkpoints, and a round."""
-_STEPS_LOST: Final = re.compile(r"(?:lost up to|went back|left|models that were) (\d+) steps?")
+_STEPS_LOST: Final = re.compile(
+    r"(?:lost up to|went back|discarded|left|models that were) (\d+) steps?"
+)
 _STEP_RESUMED: Final = re.compile(r"(?:back|returns) to step (\d+)")
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import json
 import os
 import random
 from collections.abc import Mapping
@@ -79,6 +80,18 @@ async def record_models(group: Group, exports: Mapping[Node, Path]) -> None:
             if not findings.excuses({Exemption.FAULTY_AUTHOR: is_faulty}):
                 findings.models.append(Model(sha256, await loss_of(group, export, card.name)))
         return
+    if findings.excuses({Exemption.MARKED_UNCHECKED: await _marks_faulty_steps(group, export)}):
+        return
     exemptions = {Exemption.AMENDED: run.amendment, Exemption.SUBTLE_FAULT: group.has_subtle_fault}
     must_be_exact = run.mode == "pipeline" and not findings.excuses(exemptions)
     findings.models.append(Model(sha256, await loss_of(group, export), must_be_exact))
+
+
+async def _marks_faulty_steps(group: Group, export: Path) -> bool:
+    """The host's last step may have been repeated without it."""
+    if not group.faulty_steps:
+        return False
+    facts = json.loads(await group.owner.output(f"export {export}-again --json"))
+    marked = {step for first, last in facts["unchecked_steps"] for step in range(first, last + 1)}
+    unmarked = group.faulty_steps - marked
+    return unmarked != group.faulty_steps and unmarked <= {max(group.faulty_steps)}

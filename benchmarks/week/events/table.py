@@ -46,7 +46,7 @@ EVENTS: Final = {
     "damaged_files": Event(accidents.damaged_files, weight=3),
     "full_disk": Event(accidents.full_disk, weight=2),
     "service_crash": Event(accidents.service_crash, weight=2),
-    "faulty_host": Event(accidents.faulty_host, weight=8),
+    "faulty_host": Event(accidents.faulty_host, weight=7),
     "relay_outage": Event(accidents.relay_outage, weight=3, setups=("relay",)),
     "missing_shards": Event(accidents.missing_shards, weight=4, data="shards"),
     "deleted_cache": Event(accidents.deleted_cache, weight=3, data="shards"),
@@ -77,6 +77,7 @@ EVENTS: Final = {
     "rewind": Event(
         partial(owner.amend, "--rewind best --steps +4"),
         ("amend --rewind",),
+        weight=2,
         modes=("collective", "pipeline"),
     ),
     "recut": Event(owner.recut, ("amend --recut",), weight=4, modes=("pipeline",)),
@@ -89,7 +90,7 @@ EVENTS: Final = {
         setups=("job", "relay"),
     ),
     "remove_guest": Event(
-        partial(owner.exclude, "admit --remove", "admit"), ("admit",), weight=2, setups=("guests",)
+        partial(owner.exclude, "admit --remove", "admit"), ("admit",), weight=3, setups=("guests",)
     ),
     "change_key": Event(owner.change_key, ("amend --owner",), setups=("job", "relay", "guests")),
     "queue": Event(partial(owner.queue, ""), ("team add",), setups=("team",)),
