@@ -528,7 +528,8 @@ class MoeMode:
 
     def _waiting_for(self) -> str | None:
         gossip = self._trunk.gossip
-        if self._awaits_holder or (gossip is not None and gossip.core.awaits_holder):
+        lacks_model = self._awaits_holder or (gossip is not None and gossip.core.awaits_holder)
+        if lacks_model and not (self._outcome and self._outcome.has_trained_member):
             return MODEL_HOLDER
         if self._has_faulty_experts:
             return self._missing_experts()

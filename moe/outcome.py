@@ -154,6 +154,12 @@ class Outcome:
         """Whether this node is at the last step, so that any export would pass for the final model."""
         return self._was_at_end or self._trunk.step == self._steps or self.ending.is_copying
 
+    @property
+    def has_trained_member(self) -> bool:
+        """Whether a member that has trained is running, even if it cannot offer its trunk."""
+        steps = (report.step or 0 for report in self._members.reports.values())
+        return any(step > self._context.run.first_step for step in steps)
+
     async def wait_for_final(self, timeout_s: float) -> bool:
         """Return whether there is a final model, waiting for one that is due."""
         with trio.move_on_after(timeout_s):
