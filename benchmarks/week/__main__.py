@@ -42,6 +42,11 @@ def main() -> int:
     parser.add_argument("--mode", choices=MODES, nargs="+", default=MODES, help="skip the others")
     parser.add_argument("--replay", type=int, metavar="SEED", help="show one week and its logs")
     parser.add_argument("--logs", type=Path, metavar="DIR", help="write each week's log there")
+    parser.add_argument(
+        "--no-reference",
+        action="store_true",
+        help="play no undisturbed runs, and omit wrong_results",
+    )
     parser.add_argument("--jobs", type=int, default=usable_cores())
     options = parser.parse_args()
     if (seed := options.replay) is not None:
@@ -56,7 +61,9 @@ def main() -> int:
     chosen = [seed for seed in seeds if _mode_of(seed) in options.mode]
     if not chosen:
         parser.error("none of these seeds has that mode: raise --seeds")
-    result = _play_all(chosen, options.jobs, options.logs, is_quiet=options.json)
+    result = _play_all(
+        chosen, options.jobs, options.logs, is_quiet=options.json, compares=not options.no_reference
+    )
     print(json.dumps(result | processor()))
     if options.store:
         for seed in result["failed_seeds"]:
@@ -65,7 +72,7 @@ def main() -> int:
 
 
 def _play_all(
-    seeds: Sequence[int], jobs: int, logs: Path | None, *, is_quiet: bool
+    seeds: Sequence[int], jobs: int, logs: Path | None, *, is_quiet: bool, compares: bool
 ) -> dict[str, Any]:
     started_s = time.monotonic()
     failures = Counter[str]()
@@ -75,9 +82,10 @@ def _play_all(
     load_modules()
     with ProcessPoolExecutor(jobs) as pool:
         kinds = sorted({plan_of(seed).kind for seed in seeds})
-        references = {kind: pool.submit(reference_of, kind) for kind in kinds}
+        references = {kind: pool.submit(reference_of, kind) for kind in kinds if compares}
         for seed, findings in zip(seeds, pool.map(partial(_play, logs), seeds), strict=True):
-            compare_models(findings, references[plan_of(seed).kind].result())
+            if compares:
+                compare_models(findings, references[plan_of(seed).kind].result())
             exemptions.update(findings.exemptions)
             failures.update(findings.failures.keys())
             counts += findings.counts
@@ -93,7 +101,7 @@ def _play_all(
         "seeds_per_mode": min(modes[mode] for mode in MODES),
         "team_seeds": modes["gossip"],
         "seat_seeds": sum(plan_of(seed).kind.endswith("seats") for seed in seeds),
-        **{kind: failures[kind] for kind in FAILURES},
+        **{kind: failures[kind] for kind in FAILURES if compares or kind != "wrong_results"},
         "events": dict(sorted(counts.items())),
         "exemptions": {each.name.lower(): exemptions[each] for each in Exemption},
         "failed_seeds": failed,

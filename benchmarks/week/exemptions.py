@@ -1,6 +1,7 @@
 """Every case in which a check accepts what would otherwise be a failure, with its reason.
 
-The report counts the weeks in which each has applied.
+The report counts the weeks in which each has applied. A stall is excused without waiting for it,
+so those counts include nodes that would have continued.
 """
 
 from __future__ import annotations
@@ -41,4 +42,4 @@ class Exemption(enum.Enum):
     SUBTLE_FAULT = "Audits miss small faults, and those that end before they are confirmed."
     MARKED_UNCHECKED = "The export lists every step of the faulty host as unchecked."
     FAULTY_AUTHOR = "A routed expert is its author's own work, which no other member checks."
-    RUN_REPLACED = "The team has moved on to its next run."
+    NO_RESULT = "The team's next run has displaced this one, or all experts are withdrawn."

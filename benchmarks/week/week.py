@@ -17,6 +17,7 @@ from benchmarks.week.checks.observer import SETTLE_S, Observer
 from benchmarks.week.checks.quality import compare_models, reference_of
 from benchmarks.week.events.scene import InapplicableError, Scene
 from benchmarks.week.events.table import EVENTS
+from benchmarks.week.exemptions import Exemption
 from benchmarks.week.failover import play_failover
 from benchmarks.week.findings import Findings
 from benchmarks.week.group import Group
@@ -173,6 +174,7 @@ class _Week:
     async def _check_first_run(self) -> None:
         group = self._group
         if self._findings.counts["start_next_run"] or group.run.kind.mode == "routed":
+            self._findings.excuses({Exemption.NO_RESULT: not self._findings.models})
             return
         runs = {r.spec.name: r.spec for r in stored_runs(group.owner.state_dir) if r.spec}
         if len(runs) > 1:

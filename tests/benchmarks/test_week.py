@@ -96,16 +96,23 @@ def test_a_stored_week_outlasts_a_change_of_the_generator(tmp_path, monkeypatch)
 
 
 def test_every_listed_exemption_is_used_by_a_check():
-    checks = "".join(path.read_text() for path in REPOSITORY.glob("benchmarks/week/checks/*.py"))
+    checks = "".join(path.read_text() for path in REPOSITORY.glob("benchmarks/week/**/*.py"))
     assert set(re.findall(r"Exemption\.(\w+)", checks)) == set(Exemption.__members__)
 
 
 @pytest.mark.slow
 @pytest.mark.guard
 def test_two_seeds_of_each_mode_break_no_invariant():
-    done = week("--json", "--jobs", 1, "--first", 1000, "--seeds", 10)
+    done = week("--json", "--jobs", 1, "--first", 1000, "--seeds", 10, "--no-reference")
     assert done.returncode == 0, done.stdout + done.stderr
     assert json.loads(done.stdout)["seeds_per_mode"] == 2
+
+
+@pytest.mark.slow
+def test_the_stored_weeks_pass_and_have_the_right_results():
+    done = week("--json", "--jobs", 1, "--stored")
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert json.loads(done.stdout)["events"]["results_bounded"]
 
 
 @pytest.mark.slow

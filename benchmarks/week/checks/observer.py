@@ -9,6 +9,7 @@ import trio
 
 from benchmarks.week.checks.blame import Blame
 from benchmarks.week.checks.health import LOOK_S, Health
+from benchmarks.week.checks.holdings import run_of
 from benchmarks.week.checks.losses import Losses
 from benchmarks.week.checks.quality import record_models
 from benchmarks.week.checks.results import Results
@@ -60,7 +61,8 @@ class Observer:
 
     async def check_end(self) -> None:
         """All members have finished with one model."""
-        await record_models(self._group, self.results.exports)
+        owner = self._group.owner
+        await record_models(self._group, run_of(owner), self.results.exports.get(owner))
         await self._expect("silent_losses", self.results.unstored, SETTLE_S)
         await self._expect("silent_losses", self.routed.differences, SETTLE_S)
         await self._expect("false_health_reports", self.health.problems, SETTLE_S)

@@ -6,7 +6,6 @@ import functools
 import json
 import os
 import random
-from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -16,9 +15,9 @@ from benchmarks.week.checks.scoring import initial_loss, loss_of
 from benchmarks.week.exemptions import Exemption
 from benchmarks.week.findings import Findings, Model
 from benchmarks.week.group import Group
+from murmura.protocols.run import RunSpec
 from testkit.world.exports import model_hash
 from testkit.world.kinds import KINDS
-from testkit.world.node import Node
 from testkit.world.world import World, play
 
 GAIN_MIN: Final = 0.5
@@ -52,7 +51,7 @@ def reference_of(kind: str) -> Reference:
         group = Group(world, KINDS[kind], "job", random.Random(0))
         await group.start()
         await world.until(lambda: all(node.has_ended_job for node in group.members))
-        await record_models(group, {node: group.job_export(node) for node in group.members})
+        await record_models(group, run_of(group.owner), group.job_export(group.owner))
         worst = max(group.findings.models, key=lambda model: model.loss)
         reference = Reference(await initial_loss(group), worst)
         assert worst.loss < reference.initial_loss, f"{kind} learns nothing: {reference}"
@@ -62,14 +61,10 @@ def reference_of(kind: str) -> Reference:
         return play(scenario, log_to=log.fileno())
 
 
-async def record_models(group: Group, exports: Mapping[Node, Path]) -> None:
-    """Score the model on which the members have agreed."""
+async def record_models(group: Group, run: RunSpec | None, export: Path | None) -> None:
+    """Score the owner's final export of the first run. Authors may have withdrawn all experts."""
     findings = group.findings
-    run = run_of(group.owner)
-    export = exports.get(group.owner)
-    if run is None or export is None:  # the authors have withdrawn all experts
-        return
-    if findings.excuses({Exemption.RUN_REPLACED: run.name != group.run.name}):
+    if run is None or export is None or run.name != group.run.name:
         return
     sha256 = model_hash(export)
     if any(model.sha256 == sha256 for model in findings.models):
@@ -82,7 +77,8 @@ async def record_models(group: Group, exports: Mapping[Node, Path]) -> None:
         return
     if findings.excuses({Exemption.MARKED_UNCHECKED: await _marks_faulty_steps(group, export)}):
         return
-    exemptions = {Exemption.AMENDED: run.amendment, Exemption.SUBTLE_FAULT: group.has_subtle_fault}
+    is_subtle = group.has_subtle_fault and group.faulty_steps
+    exemptions = {Exemption.AMENDED: run.amendment, Exemption.SUBTLE_FAULT: is_subtle}
     must_be_exact = run.mode == "pipeline" and not findings.excuses(exemptions)
     findings.models.append(Model(sha256, await loss_of(group, export), must_be_exact))
 
@@ -91,7 +87,7 @@ async def _marks_faulty_steps(group: Group, export: Path) -> bool:
     """The host's last step may have been repeated without it."""
     if not group.faulty_steps:
         return False
-    facts = json.loads(await group.owner.output(f"export {export}-again --json"))
+    facts = json.loads(await group.owner.output(f"export {group.run.name} {export}-again --json"))
     marked = {step for first, last in facts["unchecked_steps"] for step in range(first, last + 1)}
     unmarked = group.faulty_steps - marked
     return unmarked != group.faulty_steps and unmarked <= {max(group.faulty_steps)}

@@ -18,6 +18,7 @@ from benchmarks.week.checks.holdings import (
     run_of,
     whole_step,
 )
+from benchmarks.week.checks.quality import record_models
 from benchmarks.week.exemptions import Exemption
 from benchmarks.week.group import Group
 from murmura.node.stored.exports.destination import exported_step
@@ -144,6 +145,7 @@ class Results:
             self._findings.fail("failed_exports", f"{node} lacks the earlier model: {command}")
         else:
             self._compare(run, path)
+            await record_models(self._group, run, path)
 
     def _has_saved_better(self, node: Node, run: RunSpec) -> bool:
         """`train` and `join` may save an earlier checkpoint, if they have stored the evidence."""
