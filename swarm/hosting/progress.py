@@ -136,7 +136,7 @@ class _Work:
 
 
 _current: Final = _Current()
-_work = _Work()
+_work: Final = _Work()
 
 
 def advance() -> None:

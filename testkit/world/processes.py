@@ -14,6 +14,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import Any, Final
+from unittest import mock
 
 import trio
 
@@ -111,7 +112,7 @@ def install() -> None:
     sys.stdout = _Output("stdout", sys.stdout)
     sys.stderr = _Output("stderr", sys.stderr)
     fcntl.flock = _flock
-    progress._work = _WorkPerProcess()
+    mock.patch.object(progress, "_work", _WorkPerProcess()).start()
     for module in [each for name, each in sys.modules.items() if name.startswith("murmura.")]:
         for name, value in vars(module).items():
             if isinstance(value, _thread.LockType | _thread.RLock):

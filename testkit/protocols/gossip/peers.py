@@ -44,6 +44,7 @@ class Driven:
         others: int = 4,
         founds: bool = True,
         steps: int | None = None,
+        has_begun: bool = False,
     ) -> None:
         self.layout = layout
         self.core = Gossip(
@@ -55,6 +56,7 @@ class Driven:
             rng=random.Random(1),
             steps=steps,
             founds=founds,
+            has_begun=lambda: has_begun,
         )
         self.now_s = 0.0
         self.log: list[GossipEffect] = []

@@ -415,6 +415,15 @@ def test_among_the_first_everybody_starts_independently() -> None:
     assert driven.wanted(TrainBatch) == [TrainBatch()]
 
 
+@pytest.mark.parametrize("trained", [0, 50])
+def test_a_neighbour_that_has_trained_is_not_reported_as_missing(trained: int) -> None:
+    driven = Driven(founds=False, others=1, has_begun=True)
+    (ask,) = driven.wanted(AskOffer)
+    driven.feed(OfferAnswered(1.0, ask.peer, dataclasses.replace(offer(root=b""), trained=trained)))
+    assert driven.core.starting
+    assert driven.core.awaits_holder == (not trained)
+
+
 def test_a_newcomer_copies_a_model_that_was_trained_alone() -> None:
     driven = Driven(founds=False, others=1)
     (ask,) = driven.wanted(AskOffer)
