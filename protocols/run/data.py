@@ -391,7 +391,7 @@ class LocalFiles:
 class OwnDataSpec(LocalFiles, DataSettings):
     """Each member trains on its own examples, which are never sent to peers."""
 
-    LOCAL: ClassVar[tuple[str, ...]] = (*LocalFiles.LOCAL, "reader")
+    LOCAL: ClassVar[tuple[str, ...]] = (*LocalFiles.LOCAL, "earlier_reader")
 
     is_text = True
     is_ordered = True
@@ -408,8 +408,8 @@ class OwnDataSpec(LocalFiles, DataSettings):
     """A typical sequence length, to show contributions in tokens; 0 takes the context."""
     chat: ChatFormat | None = None
     """Without it, conversations are skipped."""
-    reader: Annotated[int, Range(2, 3)] = field(default=3, compare=False)
-    """With 2, tables need a header and CSV's quotes. A node keeps that for files it has read so."""
+    earlier_reader: bool = field(default=False, compare=False)
+    """Expect a header and CSV's quotes. A node sets this for files that it read before 0.11.0."""
 
     @property
     def row_files(self) -> LocalFiles:

@@ -54,7 +54,7 @@ def with_own_files(run: RunSpec, config: NodeConfig, folder: Path) -> RunSpec:
     stored, reader = _stored(folder)
     is_new = stored.pattern != place
     if is_new:
-        reader = data.reader
+        reader = Reader.DIALECTS if data.earlier_reader else Reader.SHAPES
     has_columns = files is not None and bool(files.column or files.columns != ColumnsSpec())
     has_run_file = bool(config.run) and Path(config.run).name != KEPT_RUN
     if files is None and not (has_run_file or is_new):
@@ -70,13 +70,18 @@ def with_own_files(run: RunSpec, config: NodeConfig, folder: Path) -> RunSpec:
     write_atomically(folder / _FILE, json.dumps(encode(files) | {"reader": reader}).encode())
     with suppress(NodeError):  # a full disk must not keep the node from starting
         write_atomically(folder / _NAMES, json.dumps({place: _names(place)}).encode())
-    return replace(run, data=replace(data, reader=reader, **_keys(files)))
+    return replace(run, data=replace(data, earlier_reader=reader < Reader.SHAPES, **_keys(files)))
 
 
 def with_stored_files(run: RunSpec, folder: Path) -> RunSpec:
     """Return the run with the files of the node's last start."""
     files, reader = _stored(folder)
-    return replace(run, data=replace(run.data.require(OwnDataSpec), reader=reader, **_keys(files)))
+    return replace(
+        run,
+        data=replace(
+            run.data.require(OwnDataSpec), earlier_reader=reader < Reader.SHAPES, **_keys(files)
+        ),
+    )
 
 
 def stored_place(folder: Path) -> str:
@@ -105,11 +110,11 @@ def _keys(files: LocalFiles) -> dict[str, Any]:
     return {key: getattr(files, key) for key in LocalFiles.LOCAL}
 
 
-def _stored(folder: Path) -> tuple[LocalFiles, int]:
+def _stored(folder: Path) -> tuple[LocalFiles, Reader]:
     """Return the files of the last start, and the version of their reader."""
     try:
         table = dict(json.loads((folder / _FILE).read_bytes()))
         reader = Reader(table.pop("reader", Reader.DIALECTS))
-        return decode(LocalFiles, table), reader.value
+        return decode(LocalFiles, table), reader
     except (OSError, SchemaError, TypeError, ValueError):
-        return LocalFiles(), Reader.SHAPES.value
+        return LocalFiles(), Reader.SHAPES

@@ -100,8 +100,8 @@ def tokenize_files(
     checker = Checker(encoder, data.chat, context, report)
     with tempfile.TemporaryFile(dir=folder) as file:
         writer = StoreWriter(file, origins)
-        records = read_records(data.pattern, data, report, Reader(data.reader))
-        for index, record in enumerate(records):
+        reader = Reader.DIALECTS if data.earlier_reader else Reader.SHAPES
+        for index, record in enumerate(read_records(data.pattern, data, report, reader)):
             if data.chat is None and isinstance(record.example, Conversation):
                 report.skip("a conversation, but this run takes only documents,", record.source)
             else:

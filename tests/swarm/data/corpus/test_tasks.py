@@ -7,6 +7,7 @@ import pytest
 
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.run.own_files import with_own_files, with_stored_files
+from murmura.protocols.run import run_from_canonical_bytes_untrusted
 from murmura.swarm.answers.marking import kind_of
 from murmura.swarm.answers.matching import judge_labels
 from murmura.swarm.answers.questions import questions_in
@@ -74,6 +75,8 @@ def test_a_member_keeps_the_reader_with_which_it_began(tmp_path, model):
     path = tmp_path / "faq.tsv"
     path.write_text('q\ta\nWho?\t"Ann\nWhy?\tSo\nSize?\t27"\n')
     run, config = new(path, model, own_data=True), NodeConfig(data=str(path))
+    run = run_from_canonical_bytes_untrusted(run.canonical_bytes(), run.run_id)
+    run = replace(run, model=replace(run.model, folder=str(model)))
     for _ in range(2):
         assert len(open_rows(with_own_files(run, config, tmp_path)).training) == 3
     (tmp_path / "own-files.json").write_text(json.dumps({"pattern": str(path)}))
