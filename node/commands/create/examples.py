@@ -64,7 +64,8 @@ def survey_examples(
         ) from error
     for line in (*report.lines(), *summary_of(found)):
         say(line)
-    if (choices.column or any(choices.columns.values())) and not report.has_columns:
+    expects_table = choices.column not in ("", "text") or any(choices.columns.values())
+    if expects_table and not report.has_columns:
         say(
             Topic.COLUMNS.warning(
                 "the options for columns have no effect, because no table was read"

@@ -37,6 +37,8 @@ def with_task(
         task = task_with(rows, named)
     if not (has_weights or named.answer):
         task = Task(proposed=task.certain or task.proposed)
+    if task.certain and not named.answer and not _is_table(task.certain, sample, choices, say):
+        task = Task()
     columns = combined(named, task.certain)
     if task.proposed:
         proposed = combined(named, task.proposed)
@@ -49,6 +51,23 @@ def with_task(
             say(Topic.COLUMNS.warning(doubt))
     kind = task_kind(rows, columns)
     return replace(data, columns=replace(columns, labels=kind.labels)), kind
+
+
+def _is_table(columns: ColumnsSpec, sample: Sample, choices: Choices, say: Say) -> bool:
+    """Without a header, a transcript or numbered verses look like labelled texts."""
+    if not (sample.may_be_documents and columns.answer.isdecimal()):
+        return True
+    purpose = _purpose(columns, sample)
+    if (is_table := choices.confirm(f"Should the model learn to {purpose}?")) is not None:
+        return is_table
+    say(
+        Topic.COLUMNS.warning(
+            f"the text is read as a table, so the model learns to {purpose}."
+            f" `murmura new PATH {_options(columns, ())}` confirms that, and"
+            " `murmura new PATH --column=text` reads it as a document"
+        )
+    )
+    return True
 
 
 def _doubt(

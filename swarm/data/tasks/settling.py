@@ -18,7 +18,7 @@ Files = TypeVar("Files", ExamplesSpec, LocalFiles)
 
 
 def sampled(files: Files) -> tuple[Files, Sample]:
-    """Sample the rows, and replace the numbers of columns with their names in the header."""
+    """Sample the rows, and resolve column numbers to the names in the header."""
     if files.column and not files.column.isdecimal():
         return files, Sample()
     sample = sample_of(files)

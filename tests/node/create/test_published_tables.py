@@ -22,6 +22,8 @@ from murmura.swarm.data.examples.prepared import line_of
 from murmura.swarm.data.examples.readers import Reader
 from murmura.swarm.data.examples.reading import read_records
 from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.examples.splits import TABLES as TABLE_SUFFIXES
+from murmura.swarm.data.examples.splits import suffix_of
 from murmura.swarm.data.tasks import sample
 from murmura.swarm.data.tasks.kinds import TaskKind
 from testkit.swarm.data.examples.helpers import jsonl, write
@@ -107,7 +109,8 @@ def test_every_dialect_gives_the_same_examples(tmp_path, seed):
     for name, save in (DIALECTS if has_breaks else DIALECTS | ONE_LINE_DIALECTS).items():
         for header in ([], [HEADER]):
             found = Reading(write(tmp_path / name, save([row[::order] for row in header + rows])))
-            assert (found.kind, found.warnings) == (TaskKind.LABELS, []), (name, header)
+            may_be_document = not header and suffix_of(name) not in TABLE_SUFFIXES
+            assert (found.kind, len(found.warnings)) == (TaskKind.LABELS, may_be_document), name
             assert found.rows == rows, (name, header)
 
 
@@ -188,6 +191,15 @@ def test_regular_prose_is_no_table(tmp_path, line):
     text = "\n".join(map(line.format, range(30)))
     found = Reading(write(tmp_path / "letter.txt", text))
     assert ([record.example.text for record in found.records], found.warnings) == ([text], [])
+
+
+def test_a_transcript_is_not_silently_taken_for_labels(tmp_path):
+    text = literal((("Ann", "Bob")[n % 2], sentence(n)) for n in range(20))
+    found = Reading(path := write(tmp_path / "play.txt", text))
+    table, document = (Reading(path, **advised(*found.warnings, index)) for index in (0, 1))
+    assert (table.rows, table.warnings) == (found.rows, [])
+    for each in (document, Reading(path, confirm=lambda _: False)):
+        assert (each.records[0].example.text, each.warnings) == (text.rstrip(), [])
 
 
 def test_a_small_table_among_documents_sets_no_task(tmp_path):
