@@ -146,7 +146,8 @@ def gives_way(ours: Record, theirs: Record, *, speaker: PeerID) -> bool:
 def shared_step(ours: Record, theirs: Record) -> int:
     """Return the last step that two histories have in common."""
     forks = (*_parted(ours, theirs), *_parted(theirs, ours))
-    return min(ours.step, theirs.step, *(fork.step for fork in forks))
+    rollbacks = set(ours.began) ^ set(theirs.began)
+    return min(ours.step, theirs.step, *(f.step for f in forks), *(term.step for term in rollbacks))
 
 
 def _is_stranded(record: Record, other: Record) -> bool:

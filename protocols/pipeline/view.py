@@ -352,10 +352,11 @@ def leads_to(newest: Record, term: int, step: int) -> bool:
 
 def parted_at(newest: Record, term: int, step: int) -> int | None:
     """Return the last step that a step of a term shares with `newest`, or None if it leads there."""
+    resumed = [later.step for later in newest.began if later.epoch > term]
     if not is_of_history(newest, term, step):
-        return min((step, *(fork.step for fork in newest.forks)))
+        return min((step, *resumed, *(fork.step for fork in newest.forks)))
     if is_overtaken(newest, term, step):
-        return min(later.step for later in newest.began if later.epoch > term)
+        return min(resumed)
     return None
 
 

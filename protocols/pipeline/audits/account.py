@@ -15,7 +15,14 @@ from typing import Annotated, Final
 from murmura.protocols.ids import PeerID
 from murmura.protocols.model_standing import Steps
 from murmura.protocols.pipeline.audits.assigning import AUDITED_REPLICAS_MAX
-from murmura.protocols.pipeline.view import Index, Record, View, parted_at, term_of_step
+from murmura.protocols.pipeline.view import (
+    Index,
+    Record,
+    View,
+    is_of_history,
+    parted_at,
+    term_of_step,
+)
 from murmura.protocols.schema import Natural, Size
 
 WORK_MAX: Final = 256
@@ -70,8 +77,7 @@ class Account:
         """Return the account after the run's newest record. `before` has decided that record."""
         account = self
         if record.epoch != self.term:
-            shared = parted_at(record, self.term, self.step)
-            account = replace(self if shared is None else self.at(shared), term=record.epoch)
+            account = replace(self.at(self._step_shared_with(record)), term=record.epoch)
         if not record.commits_step or record.step <= account.step:
             return account.at(record.step)
         hosts = {peer for peer, counted in record.counted.items() if counted}
@@ -98,6 +104,12 @@ class Account:
         for ours in self.unchecked:
             work += [ours] if ours.host == member else _overlaps(ours, doubted)
         return self._with(work)
+
+    def _step_shared_with(self, record: Record) -> int:
+        if not is_of_history(record, self.term, 0):
+            return 0  # the winner of a fork does not record where the loser has parted from it
+        shared = parted_at(record, self.term, self.step)
+        return self.step if shared is None else min(shared, self.step)
 
     def _with(self, work: Iterable[Work]) -> Account:
         """Beyond the limit, the oldest entries become one that names no host."""

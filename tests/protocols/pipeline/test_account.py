@@ -1,11 +1,13 @@
 """Which steps stay unchecked."""
 
+import random
 from dataclasses import replace
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from murmura.protocols.pipeline.audits.account import WORK_MAX, Account, Work
+from murmura.protocols.pipeline.term import begun_alone
 from murmura.protocols.pipeline.view import Ballot, Beginning, Member, MemberTally, Record
 from murmura.protocols.schema import decode, encode
 from testkit.protocols.pipeline.swarm import peer_ids
@@ -42,6 +44,11 @@ def test_a_rollback_takes_back_the_audits_of_the_steps_that_are_trained_again():
     checked = account_of(*REPLACED).without(Work(0, 4, A)).without(Work(0, 4, B))
     later = replace(step_by(4, C), epoch=1, began=(Beginning(1, 1),))
     assert checked.following(later, later.view).unchecked == (Work(2, 3), Work(4, 4, C))
+
+
+def test_the_audits_of_a_fork_that_has_lost_vouch_for_nothing():
+    lost = Account(term=begun_alone(0, random.Random(0)), step=3)
+    assert lost.following(REPLACED[3], REPLACED[3].view).unchecked_steps(4) == ((1, 4),)
 
 
 def test_three_replicas_need_no_audit():
