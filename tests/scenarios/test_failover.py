@@ -127,23 +127,30 @@ def test_a_finished_run_does_not_fail_over_when_its_members_go():
     play(scenario)
 
 
-@pytest.mark.parametrize("survivors", ["ab", "cd", "ac"])
-def test_without_copies_the_command_succeeds_only_if_the_survivors_have_all_stages(survivors):
+@pytest.mark.parametrize(
+    ("leader_survives", "has_all_stages"), [(True, True), (False, True), (True, False)]
+)
+def test_without_copies_the_command_succeeds_only_if_the_survivors_have_all_stages(
+    leader_survives, has_all_stages
+):
     async def scenario(world):
         kind = KINDS["pipeline, all weights"].with_keys({"pipeline.copies": '"never"'})
         flags = {name: f"--stage {place % 2}" for place, name in enumerate("abcde")}
         nodes = await Run(world, kind).start(**flags)
         await world.until(lambda: all(node.step >= 6 for node in nodes))
+        first, *later = nodes if leader_survives else nodes[1:]
+        second = next(
+            n for n in later if (n.progress.role != first.progress.role) == has_all_stages
+        )
         for node in nodes:
-            if node.name not in survivors:
+            if node not in (first, second):
                 await node.kill()
         await trio.sleep(30)
-        first, second = map(world.node, survivors)
         assert "murmura resume --force" in first.progress.waiting_for
         forced = await first.murmura("resume --force")
-        if survivors == "ac":
+        if not has_all_stages:
             assert forced.code != 0
-            assert "no returning member has stages [1]" in forced.stderr
+            assert "no returning member has stages" in forced.stderr
         else:
             assert forced.code == 0
             await common_model(world, first, second)
