@@ -56,8 +56,8 @@ def _progress(stored: StoredRun, run: RunSpec) -> dict[str, Any]:
     store = amendments_of(stored.folder, stored.run_id)
     newest = store.newest().run if store else run
     step = stored_step(stored, run)
-    is_settled = stored.final is not None or stored.standing(step).is_settled
-    is_finished = step == run.training.steps and is_settled and newest.phase_id == run.phase_id
+    is_at_end = step == run.training.steps and newest.phase_id == run.phase_id
+    is_finished = is_at_end and (stored.final is not None or stored.standing(step).is_settled)
     state = "finished" if is_finished else "stopped"
     validations = MetricsFile(stored.folder).read().validation
     losses = [record.loss for record in validations if record.step <= step]

@@ -24,7 +24,6 @@ from murmura.protocols.pipeline.copies.core import Copies
 from murmura.protocols.pipeline.copies.messages import COPIES_SERVICE
 from murmura.protocols.pipeline.holders import Holders
 from murmura.protocols.pipeline.member import Ledger
-from murmura.protocols.pipeline.merge import shared_step
 from murmura.protocols.pipeline.performance import PERFORMANCE_SERVICE
 from murmura.protocols.pipeline.restart import INCOMPLETE
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
@@ -32,7 +31,6 @@ from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Record, is_of_history, term_of_step
 from murmura.protocols.run.judging import background_of, loss_limits
 from murmura.protocols.run.overfitting import rival_of
-from murmura.protocols.shown import counted
 from murmura.protocols.staged_inference.calls import GENERATE_SERVICE
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.answers.final import FinalScore
@@ -373,10 +371,10 @@ class PipelineMode:
         if self._auditing is not None and self._auditing.dismiss():
             return "the accusation is dismissed, and the accused host's work stays in the model"
         if not (lacks_quorum(peer) or self._lost_stages):
-            problem = "the run is not waiting for a member that it can do without"
+            problem = "this node is not waiting for a member that the run can do without"
             leader = peer.ledger.leader_peer
             if leader is not None and leader != peer.me:
-                problem += f", unless its leader {self._context.name_of(leader)} says so"
+                problem += f"; if the run is stalled, try it on {self._context.name_of(leader)}"
             raise NotReadyError(problem)
         self._forcing.force(peer)
         if cost := cost_of_forcing(self._copies):
@@ -885,14 +883,8 @@ class PipelineMode:
 
     def _is_in(self, record: Record, came_with: Record) -> None:
         """Handle this node's admission. If it joined another history, set its files aside so that the two are never mixed."""
-        if (
-            self._given_up is not None
-            and (shared := shared_step(came_with, record)) < came_with.step
-        ):
-            self._fork_warnings = (
-                "the members were separated, and this node has joined the other side: it discarded"
-                f" {counted(came_with.step - shared, 'step')} after step {shared:,}",
-            )
+        if self._given_up is not None:
+            self._fork_warnings = self._given_up.warnings
         self._given_up = self._came_with = None
         self._forcing.admitted()
         if is_of_history(record, came_with.epoch, 0):

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
 
 def read_evidence(folder: Path, run: RunSpec) -> Evidence:
-    account = read_account(folder, run) if pipeline_of(run).audits else None
-    return Evidence(stored_record(folder), read_state(folder, run), account)
+    """It lacks the account, which may have to be rebuilt from the whole journal."""
+    return Evidence(stored_record(folder), read_state(folder, run), None)
 
 
 def judged(stored: StoredRun, folders: Sequence[Path] = ()) -> StoredRun:
@@ -39,11 +39,16 @@ def judged(stored: StoredRun, folders: Sequence[Path] = ()) -> StoredRun:
         steps = (evidence.faulty_after(term, step) for evidence in known)
         return min((step for step in steps if step is not None), default=None)
 
-    def judge(term: int, step: int) -> ModelStanding:
+    def by_history(term: int, step: int) -> ModelStanding:
         accusing = (each for each in known if each.faulty_after(term, step) is not None)
         return next(accusing, own).standing(term, step)
+
+    def with_account(term: int, step: int) -> ModelStanding:
+        if (standing := by_history(term, step)).undone or not pipeline_of(run).audits:
+            return standing
+        return replace(own, account=read_account(stored.folder, run)).standing(term, step)
 
     if own.newest and (sound := faulty_after(own.newest.epoch, own.newest.step)) is not None:
         best = {part: c for part, c in stored.best.items() if part.validation.step <= sound}
         stored = replace(stored, best=best, history=stored.history.until(sound))
-    return stored.judged_by(judge)
+    return replace(stored.judged_by(by_history), judge=with_account)

@@ -212,10 +212,10 @@ class Ending:
         from murmura.node.stored.exports.checkpoints import find_final  # loads torch
 
         stored = judged_inventory(self._folder, self._run)
-        has_diverged = stored.history.diverged_at is not None
-        is_settled = stored.standing(self._run.training.steps).is_settled
-        if self._record is None and (has_diverged or not is_settled):
-            return None
+        if self._record is None:
+            has_diverged = stored.history.diverged_at is not None
+            if has_diverged or not stored.standing(self._run.training.steps).is_settled:
+                return None
         return find_final(self._run, stored.states, self.sha256)
 
     async def _store(self, record: FinalRecord) -> None:

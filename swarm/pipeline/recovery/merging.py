@@ -11,10 +11,11 @@ import trio
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import LedgerSettings
 from murmura.protocols.pipeline.member import Ledger
-from murmura.protocols.pipeline.merge import Ask, Call, GiveWay, Merge, MergeEffect
+from murmura.protocols.pipeline.merge import Ask, Call, GiveWay, Merge, MergeEffect, shared_step
 from murmura.protocols.pipeline.restart_messages import Back, Running
 from murmura.protocols.pipeline.term import history_of, shown
 from murmura.protocols.pipeline.view import Record
+from murmura.protocols.shown import counted
 from murmura.swarm.calls import Caller
 from murmura.swarm.mode import RestartNeededError
 from murmura.swarm.pipeline.transfer.rpcs import RESTART
@@ -37,6 +38,17 @@ class HistoryEndsError(RestartNeededError):
         )
         self.ours = ours
         self.theirs = theirs
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """What the status says once this node has joined the other history."""
+        shared = shared_step(self.ours, self.theirs)
+        if shared == self.ours.step:
+            return ()
+        return (
+            "the members were separated, and this node has joined the other side: it discarded"
+            f" {counted(self.ours.step - shared, 'step')} after step {shared:,}",
+        )
 
 
 class Merging:
