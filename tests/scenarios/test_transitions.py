@@ -96,8 +96,4 @@ def test_the_run_ends_with_the_same_audited_model(transition, role, signal, undi
         node.start()
         return await result(world, nodes)
 
-    found = play(scenario)
-    if transition.startswith("rollback"):  # the lost host has not been audited
-        assert found == {(model, "[[1, 1]]") for model, _ in undisturbed}
-    else:
-        assert found == undisturbed
+    assert play(scenario) == undisturbed
