@@ -15,6 +15,7 @@ from murmura.node.commands.user_service.managers import service_manager
 from murmura.node.errors import ConfigError, NodeError
 from murmura.node.machine.host.config import EffectiveSettings, NodeConfig
 from murmura.node.modes import info_of
+from murmura.node.stored.forecast.disk import DiskUse
 from murmura.node.stored.forecast.hardware import Hardware
 from murmura.node.stored.forecast.job import job_seconds
 from murmura.node.stored.forecast.memory import expected_peak
@@ -80,8 +81,11 @@ def _costs(run: RunSpec, config: NodeConfig, storage: Storage) -> Iterator[str]:
         if storage.download_bytes_max > storage.download_bytes:
             size += f" to {size_text(storage.download_bytes_max)},"
         needs.append(f"Download: {size} and the data.")
-    if disk := storage.disk_bytes(config.checkpoints_kept):
-        needs.append(f"Disk: {size_text(disk)} or more.")
+    disk = storage.download_bytes or 0
+    if storage.checkpoint_bytes and (model := run.model.transformer):
+        disk += DiskUse.of(run, model, config.checkpoints_kept).state_bytes
+    if disk:
+        needs.append(f"Disk: about {size_text(disk)}.")
     if needs:
         yield " ".join(needs)
     info = info_of(run.mode)

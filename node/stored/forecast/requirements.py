@@ -43,7 +43,7 @@ class Storage:
         return cls(missing and int(share * missing), int(share * state), missing or 0)
 
     def disk_bytes(self, checkpoints_kept: int) -> int:
-        """A new checkpoint is written before an old one is deleted."""
+        """The least that a node needs: a new checkpoint is written before an old one is deleted."""
         return (self.download_bytes or 0) + (checkpoints_kept + 1) * self.checkpoint_bytes
 
 

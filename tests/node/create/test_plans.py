@@ -6,12 +6,14 @@ from dataclasses import replace
 
 import pytest
 
+from murmura.node.commands.cli import lending
 from murmura.node.commands.cli.commands import train
 from murmura.node.commands.create.digest import digest
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.forecast.comparison import plans
 from murmura.node.stored.forecast.plan import plan_for
+from murmura.node.stored.forecast.requirements import Storage
 from murmura.protocols.notes import Level, Topic
 from testkit.catalogue.plans import GROUP, JOBS, MACHINES, cell, machine_with, plan
 
@@ -162,3 +164,20 @@ def test_plan_compares_with_the_pipeline_that_new_writes(job, mbit):
     )
     (row,) = (row for row in compared.plans if row.mode == "pipeline")
     assert row.seconds == pytest.approx(plan_for(split.run, split.hardware, 4).seconds, rel=0.02)
+
+
+@pytest.mark.parametrize(
+    ("stages", "seconds", "said"),
+    [(3, 600, "newest complete copy"), (0, 0, "not needed")],
+)
+def test_only_a_split_model_gets_a_failover(stages, seconds, said):
+    planned = plan(LARGE, MACHINES["4090"], stages=stages, failover=10)
+    assert planned.run.deadlines.failover_s == seconds
+    assert said in screen(planned)
+
+
+def test_join_forecasts_the_disk_as_train_does():
+    planned = plan(FAQ, MACHINES["4090"])
+    needs = next(lending._costs(planned.run, NodeConfig(), Storage(0, checkpoint_bytes=1)))
+    size = re.search(r"Disk: about (.* GB)", needs)[1]
+    assert any(size in note for note in planned.notes if note.topic is Topic.DISK)
