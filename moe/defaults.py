@@ -7,7 +7,7 @@ from typing import Final
 
 from murmura.protocols.moe.settings import expert_hidden
 from murmura.protocols.recipes import recipe_name
-from murmura.protocols.run import HuggingFaceSpec
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.planning.sample_cost import token_flops
 from murmura.swarm.planning.tables import Commented, ModeTable, Table, Workload, two_digits
 
@@ -24,6 +24,11 @@ _BACKUP_BYTES_PER_S: Final = 2e6
 """Each host's share of the network and of its keepers' disks."""
 _BACKUP_SHARE: Final = 0.1
 """The most that backups take of a stated upload."""
+
+
+def prepare_failover(run: RunSpec) -> tuple[Table, str]:
+    keys: Table = {"keepers": Commented(2, "backups per expert")}
+    return keys, "from the experts' backups, of which each has two"
 
 
 def _table(work: Workload) -> Table:

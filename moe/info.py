@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from murmura.moe.defaults import DEFAULT_TABLE
+from murmura.moe.defaults import DEFAULT_TABLE, prepare_failover
 from murmura.moe.forecast import forecast, node_forecast
 from murmura.moe.timing import estimate, sample_rate
 from murmura.protocols.moe.settings import MoeSpec
@@ -175,6 +175,7 @@ INFO: Final = ModeInfo(
     checkpoint_parts=checkpoint_parts,
     forecast=forecast,
     node_forecast=node_forecast,
+    prepare_failover=prepare_failover,
     default_table=DEFAULT_TABLE,
     estimate=estimate,
     sample_rate=sample_rate,

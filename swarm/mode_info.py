@@ -19,7 +19,7 @@ from murmura.swarm.planning.estimates import MethodChoice as MethodChoice
 from murmura.swarm.planning.estimates import Scaling as Scaling
 from murmura.swarm.planning.estimates import StepLoad as StepLoad
 from murmura.swarm.planning.estimates import StepTime as StepTime
-from murmura.swarm.planning.tables import ModeTable
+from murmura.swarm.planning.tables import ModeTable, Table
 from murmura.swarm.units import Unit
 
 if TYPE_CHECKING:
@@ -216,6 +216,8 @@ class ModeInfo:
     """Reads from the run directory the last step without an accused host's work, if one is accused."""
     set_aside_faulty: Callable[[StoredRun, Sequence[Path]], StoredRun] = lambda stored, _: stored
     """Applies `StoredRun.judged_by`, with the evidence in these directories of the run."""
+    prepare_failover: Callable[[RunSpec], tuple[Table, str]] | None = None
+    """Returns the mode's keys for `deadlines.failover_s`, and ends the words `survivors continue`."""
     last_members: Callable[[Path], frozenset[PeerID]] = lambda folder: frozenset()
     """Reads from the run directory who the members were when this node last left the run."""
     authors: Callable[[Path], Mapping[PeerID, bool]] = lambda folder: {}

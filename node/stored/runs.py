@@ -14,7 +14,7 @@ from murmura.node.stored.run.siblings import node_folders
 from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
-from murmura.swarm.state.inventory import StoredRun, inventory_of, read_inventory
+from murmura.swarm.state.inventory import StoredRun, read_inventory
 from murmura.swarm.state.start import AMENDMENTS
 
 if TYPE_CHECKING:
@@ -38,11 +38,6 @@ def stored_runs(state_dir: Path, also: Sequence[Path] = ()) -> Iterator[StoredRu
 def read_stored(folder: Path, run_id: RunID) -> StoredRun:
     """Raises NodeError if the run's amendments are damaged."""
     return _judged(read_inventory(folder, run_id, _spec(folder, run_id)))
-
-
-def judged_inventory(folder: Path, run: RunSpec) -> StoredRun:
-    """List a run's directory, with its undone states set aside. Blocks."""
-    return _judged(inventory_of(folder, run))
 
 
 def _judged(stored: StoredRun, others: Sequence[StoredRun] = ()) -> StoredRun:

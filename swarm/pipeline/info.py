@@ -11,7 +11,7 @@ from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
-from murmura.swarm.pipeline.planning.defaults import DEFAULT_TABLE
+from murmura.swarm.pipeline.planning.defaults import DEFAULT_TABLE, prepare_failover
 from murmura.swarm.pipeline.planning.forecast import forecast
 from murmura.swarm.pipeline.planning.timing import estimate, stage_costs
 from murmura.swarm.pipeline.recovery.journal import stored_record
@@ -177,6 +177,7 @@ INFO: Final = ModeInfo(
     check_node_options=check_node_options,
     check_data=check_data,
     forecast=forecast,
+    prepare_failover=prepare_failover,
     default_table=DEFAULT_TABLE,
     estimate=estimate,
     part_costs=stage_costs,

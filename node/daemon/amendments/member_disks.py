@@ -11,7 +11,7 @@ import trio
 from murmura.node.daemon.amendments.gathering import Gathering
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.modes import info_of
-from murmura.node.stored.runs import judged_inventory
+from murmura.node.stored.checkpoints.judged import judged_inventory
 from murmura.protocols.amendments.disks import (
     SERVICE,
     STATES_MAX,

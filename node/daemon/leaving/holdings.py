@@ -13,8 +13,8 @@ from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.training.mode_duty import DutyService
 from murmura.node.daemon.training.service import TrainingService
 from murmura.node.modes import info_of
+from murmura.node.stored.checkpoints.judged import judged_inventory
 from murmura.node.stored.run_file.file_places import OWN_TEXT, TEXT
-from murmura.node.stored.runs import judged_inventory
 from murmura.protocols.run import ShardsSpec
 from murmura.protocols.run.traits import Feature
 from murmura.swarm.data.errors import DataError

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from murmura.node.modes import info_of
+from murmura.node.stored.checkpoints.judged import judged_inventory
 from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.node.stored.exports.destination import fingerprint, guard_for
-from murmura.node.stored.runs import judged_inventory
 from murmura.protocols.export_guard import ExportGuard, LesserModelError
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import Concluding, ExportRefusedError, Mode, Progress

@@ -13,7 +13,7 @@ from typing import Any, Literal, TypeAlias
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.paths import make_private_dir
 from murmura.node.stored.amendments.store import Store
-from murmura.node.stored.runs import judged_inventory
+from murmura.node.stored.checkpoints.judged import judged_inventory
 from murmura.swarm.state.abandoned import abandoned_checkpoints
 from murmura.swarm.state.best_files import scan_best
 from murmura.swarm.state.checkpoint import scan

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from murmura.protocols.pipeline.copies.pacing import LINK_SHARE
-from murmura.protocols.pipeline.settings import PipelineSpec
+from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.planning.estimates import ASSUMED_UPLOAD_BYTES_S
 from murmura.swarm.planning.tables import Commented, ModeTable, Table, Workload
@@ -51,6 +51,12 @@ def _copy_keys(work: Workload) -> Table:
     if sent_bytes / (LINK_SHARE * (work.upload_bytes_s or ASSUMED_UPLOAD_BYTES_S)) > _ROUND_S_MAX:
         return {}
     return keys | {"copies": Commented("always", "every member keeps a copy of every stage")}
+
+
+def prepare_failover(run: RunSpec) -> tuple[Table, str]:
+    if pipeline_of(run).copies:
+        return {}, "from their newest complete copy"
+    return {}, "only if they host every stage, because this model is too large for copies"
 
 
 def _compressed(run: RunSpec) -> RunSpec:
