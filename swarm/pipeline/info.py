@@ -15,7 +15,7 @@ from murmura.swarm.pipeline.planning.defaults import DEFAULT_TABLE, prepare_fail
 from murmura.swarm.pipeline.planning.forecast import forecast
 from murmura.swarm.pipeline.planning.timing import estimate, stage_costs
 from murmura.swarm.pipeline.recovery.journal import stored_record
-from murmura.swarm.pipeline.stored_evidence import judged, read_evidence
+from murmura.swarm.pipeline.recovery.stored_evidence import judged, read_evidence
 from murmura.swarm.units import Unit
 
 MODE: Final = "pipeline"

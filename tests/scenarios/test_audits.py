@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from murmura.node.stored.run.siblings import write_siblings
-from murmura.swarm.pipeline.audits.account_file import ACCOUNT_FILE
+from murmura.swarm.pipeline.recovery.account_file import ACCOUNT_FILE
 from murmura.swarm.pipeline.stage.transcript import Transcript
 from testkit.attacks.stages import FALSE_ACCUSER, FAULTS, SOUND
 from testkit.world.exports import model_hash

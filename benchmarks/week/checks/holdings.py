@@ -21,7 +21,7 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.routed.card import Card
 from murmura.protocols.run import RunSpec
-from murmura.swarm.pipeline.audits.state_file import read_state
+from murmura.swarm.pipeline.recovery.audits_file import read_state
 from murmura.swarm.routed.store import ExpertStore
 from murmura.swarm.state.checkpoint import FOLDER, WHOLE, CheckpointRefusedError, read_manifest
 from testkit.world.node import Node

@@ -397,8 +397,8 @@ class Audits:
         record = self.situation.record
         others = (peer for peer in record.view if peer != self._me)
         all_answer = all(peer in self._heard and peer in self._have_settled for peer in others)
-        steps = list(filter(self._may_repeat_from, self.situation.copied_steps))
-        if self._leads and steps and all_answer and self.situation.has_all_stages:
+        steps = list(filter(self._may_repeat_from, self.situation.resumable_steps))
+        if self._leads and steps and all_answer:
             return Repeat(term=term_of_step(record), step=record.step, back_to=max(steps))
         return None
 

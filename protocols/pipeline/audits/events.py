@@ -27,8 +27,8 @@ class Situation:
     copied_steps: Collection[int] = ()
     """Those of which it has all stages."""
     is_copying: bool = False
-    has_all_stages: bool = True
-    """Each has a responsive host with its current state, and no member is leaving."""
+    resumable_steps: Collection[int] = ()
+    """See `Holdings`."""
 
 
 @dataclass(frozen=True, slots=True)

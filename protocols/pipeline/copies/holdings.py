@@ -71,6 +71,23 @@ class Holdings:
         return {step for step, count in counts.items() if count == self.settings.stages}
 
     @cached_property
+    def resumable_steps(self) -> set[int]:
+        """The complete steps to which the run could return at no risk.
+
+        Every member must be staying, and have stored its stage both then and now. Otherwise its disk
+        may be full, and it could not resume.
+        """
+        record = self.situation.record
+        steps = set() if self.lost else set(self.complete_steps)
+        for member in record.members:
+            inventory = self.inventories.get(member.peer, Inventory())
+            stored = {c.round.step for c in self.states(member.stage) if c in inventory.copies}
+            if inventory.leaving or not inventory.synced or record.step not in stored:
+                return set()
+            steps &= stored
+        return steps
+
+    @cached_property
     def lost(self) -> list[int]:
         """The stages whose current state no responsive member hosts."""
         record = self.situation.record

@@ -206,7 +206,6 @@ class Auditing:
         holdings = copying.core.holdings if copying and copying.core else None
         inventories = holdings.inventories if holdings else {}
         chosen = self._chosen
-        all_are_ready = all(each.synced and not each.leaving for each in inventories.values())
         return Situation(
             record=record,
             leader=ledger.leader_peer or record.lead,
@@ -215,7 +214,7 @@ class Auditing:
             weights={peer: inventory.weights for peer, inventory in inventories.items()},
             copied_steps=holdings.complete_steps if holdings else (),
             is_copying=bool(copying and chosen and copying.is_fetching(chosen.record.step - 1)),
-            has_all_stages=holdings is not None and not holdings.lost and all_are_ready,
+            resumable_steps=holdings.resumable_steps if holdings else (),
         )
 
     def _feed(self, event: Event) -> None:

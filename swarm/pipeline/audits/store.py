@@ -10,18 +10,18 @@ import trio
 from murmura.protocols.pipeline.audits.account import Account
 from murmura.protocols.pipeline.audits.core import step_to_return_to
 from murmura.protocols.pipeline.audits.disputes import AuditState, Disputes
+from murmura.protocols.pipeline.audits.evidence import Evidence
 from murmura.protocols.pipeline.audits.messages import Outcome
-from murmura.protocols.pipeline.evidence import Evidence
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.mode import RunContext
-from murmura.swarm.pipeline.audits.account_file import (
+from murmura.swarm.pipeline.recovery.account_file import (
     caught_up,
     first_account,
     read_account,
     write_account,
 )
-from murmura.swarm.pipeline.audits.state_file import read_state, write_state
+from murmura.swarm.pipeline.recovery.audits_file import read_state, write_state
 
 log = logging.getLogger(__name__)
 

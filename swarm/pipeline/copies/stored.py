@@ -15,8 +15,8 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation
 from murmura.swarm.pipeline.copies.compact import expand, is_state_of
+from murmura.swarm.pipeline.recovery.stored_evidence import judged
 from murmura.swarm.pipeline.stage.parts import part_name
-from murmura.swarm.pipeline.stored_evidence import judged
 from murmura.swarm.state.best_files import BestPart, scan_best
 from murmura.swarm.state.checkpoint import FOLDER, Checkpoint, CheckpointRefusedError
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint

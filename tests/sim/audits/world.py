@@ -54,6 +54,7 @@ class AuditWorld:
             unix_s=self.clock.now_s,
             takes_part=peer in self.record.view,
             copied_steps=range(STEPS),
+            resumable_steps=range(STEPS),
         )
 
     def _new_core(self, peer, stored, account=None):

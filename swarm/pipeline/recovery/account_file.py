@@ -18,7 +18,7 @@ from murmura.protocols.pipeline.audits.assigning import subjects_of
 from murmura.protocols.pipeline.view import Digest, Record, View
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
-from murmura.swarm.pipeline.audits.state_file import read_state
+from murmura.swarm.pipeline.recovery.audits_file import read_state
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, read_journal
 from murmura.swarm.state.final import read_final
 from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed

@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from murmura.protocols.model_standing import ModelStanding
-from murmura.protocols.pipeline.evidence import Evidence
+from murmura.protocols.pipeline.audits.evidence import Evidence
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.pipeline.audits.account_file import read_account
-from murmura.swarm.pipeline.audits.state_file import read_state
+from murmura.swarm.pipeline.recovery.account_file import read_account
+from murmura.swarm.pipeline.recovery.audits_file import read_state
 from murmura.swarm.pipeline.recovery.journal import stored_record
 
 if TYPE_CHECKING:
