@@ -9,7 +9,7 @@ Rules:
   - Each model is averaged once. A newer one from the same sender replaces it; any other is refused.
   - A neighbour that is far behind at first contact catches up before it is averaged in (`catching_up`).
   - Non-finite models are refused on arrival. If ours becomes non-finite, it is rolled back, never pushed.
-  - A peer whose training diverges halts (`Divergence`).
+  - A peer whose training diverges halts (`Divergence`). If its team finishes, it takes their model.
   - With `one_model`, a `Team` counts the steps, assigns the batches and has the last jobs on the model.
 
 | state | work on the model | pushes | arrivals |
@@ -236,6 +236,11 @@ class Gossip:
         return self._joiner is None and self._leave_by_s is None and not self.divergence.halted
 
     @property
+    def _is_halted(self) -> bool:
+        is_idle = self._awaited is None and self._joiner is None and self._leave_by_s is None
+        return is_idle and self.divergence.halted
+
+    @property
     def _takes_models(self) -> bool:
         return not self.finished or (self.team is not None and self.team.takes_models)
 
@@ -312,6 +317,9 @@ class Gossip:
         if self._takes_part:
             now_s = event.now_s
             effects += [*self.team.agree(now_s), *self._next_job(now_s), *self.team.reports(now_s)]
+        elif self._is_halted and self.team.has_finished_without_us(event.now_s):
+            self._joiner = self._new_joiner(event.now_s, insist=True, trained_min=self._steps or 0)
+            effects += self._rewired(event.now_s)
         return effects
 
     def _handle(self, event: GossipEvent) -> list[GossipEffect]:
@@ -404,6 +412,8 @@ class Gossip:
             self._averages = offer.averages
             self._trained = max(self._trained, joiner.trained)
             self._since_snapshot = int(self.finished)
+            if self.team and self.finished:
+                self.divergence.retry()
         elif self._trained < self._trained_min or needs_model:
             self._joiner = self._new_joiner(now_s, insist=False)
         self._has_model = self._joiner is None

@@ -202,6 +202,11 @@ class Team:
             self.work.skip_to(position)
         return False
 
+    def has_finished_without_us(self, now_s: float) -> bool:
+        """Tell a halted peer whether to ask for a final model. One member's claim is not enough."""
+        reports = (member.report for member in self.roster.live.values())
+        return now_s >= self._rejoin_at_s and sum(report.settled for report in reports) > 1
+
     def joined(self, now_s: float, step: int) -> None:
         """Note the end of a search for a model, after which ours is that of `step`."""
         self._skip_to(step)

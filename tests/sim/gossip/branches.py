@@ -22,7 +22,12 @@ _SHELL: Final = "the shell would answer what was not asked; the simulated one do
 _TEAM_BRANCHES: Final = (
     "start: if self._resumes_in_team: yes",
     "handle: if self.team is None: no",
+    "handle: if self._takes_part: yes",
+    "handle: if self._takes_part: no",
     "_handle: case FinalFetched() | FinalFailed(): yes",
+    "handle: if self._is_halted and self.team.has_finished_without_us(event.now_s): yes",
+    "handle: if self._is_halted and self.team.has_finished_without_us(event.now_s): no",
+    "_started: if self.team and self.finished: yes",
     "_started: if self.team: yes",
     "_job_done: case FinalStored(): yes",
     "_job_done: case ModelProposed(_, sequence): yes",

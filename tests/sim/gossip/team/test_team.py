@@ -132,6 +132,19 @@ def test_a_team_that_diverges_halts_without_a_final_model(spec):
     assert not world.results
 
 
+@pytest.mark.parametrize("spec", [DIVIDED, OWN_DATA])
+@pytest.mark.parametrize("others", [1, 2])
+def test_a_member_that_diverges_alone_takes_the_final_model_of_two_others(spec, others):
+    world = begun(1, *[1] * others, spec=spec)
+    reach(world, 20)
+    faulty, *sound = world.members
+    while not faulty.core.divergence.halted:
+        faulty.core.divergence.record(finite=False)
+    world.clock.run_until(world.until(lambda: all(member.core.final for member in sound)) + 120)
+    assert faulty.core.final == (others == 2)
+    assert len(world.results) == 1
+
+
 LIES = {
     "done": lambda report: replace(report, position=TOTAL, samples=report.sequence * TOTAL),
     "idle": lambda report: replace(report, position=0, samples=0, root=b""),
