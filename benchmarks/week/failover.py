@@ -29,7 +29,6 @@ async def play_failover(scene: Scene, *, may_force: bool) -> None:
         await node.kill()
         scene.observer.forget(node)
         group.remove(node)
-    group.has_lost_disk = True
     await trio.sleep(group.rng.choice((0.0, 5.0, 30.0)))
     # The manual asks for a second copy of a pipeline's base model.
     needs_base = group.founder in victims and group.run.kind.mode == "pipeline"
