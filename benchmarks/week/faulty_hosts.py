@@ -50,7 +50,7 @@ def _inject_into_learner(node: Node, group: Group) -> Callable[[], None]:
 
 def _is_training(node: Node) -> bool:
     progress = node.progress
-    return bool(progress.samples_trained) and progress.role != "standby" and not progress.finished
+    return bool(progress.step) and progress.role != "standby" and not progress.finished
 
 
 def _inject_into_experts(node: Node, group: Group) -> Callable[[], None]:

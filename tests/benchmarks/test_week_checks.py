@@ -15,7 +15,7 @@ from benchmarks.week.checks.results import Results
 from benchmarks.week.findings import FAILURES
 from benchmarks.week.group import Group
 from benchmarks.week.plans import Pair, Plan
-from benchmarks.week.week import play_week
+from benchmarks.week.week import play_events, play_week
 from murmura.node.errors import NodeError
 from murmura.swarm.collective.defences.scoring import Harm
 from murmura.swarm.export import single_file
@@ -210,6 +210,14 @@ def test_a_faulty_host_is_named_and_the_run_survives_a_further_failure():
     findings = play_week(during("faulty_host", "kill", MIXTURE, gap_s=30), seed=0)
     assert not findings.failures
     assert findings.counts["faulty_hosts_named"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["collective", "routed"])
+def test_a_member_that_trains_a_whole_model_can_turn_faulty(kind):
+    findings = play_events(during("faulty_host", "return", Plan(kind, "guests"), gap_s=60), seed=0)
+    assert findings.counts["faulty_host"]
+    assert not findings.failures
 
 
 @pytest.mark.slow
