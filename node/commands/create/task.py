@@ -42,13 +42,18 @@ def with_task(
     columns = combined(named, task.certain)
     if task.proposed:
         proposed = combined(named, task.proposed)
-        question = f"Should the model learn to {_purpose(proposed, sample)}?"
-        is_wanted = choices.confirm(question) if has_weights else None
+        is_wanted = choices.confirm(_question(proposed, sample)) if has_weights else None
         if is_wanted:
             columns = proposed
         elif is_wanted is None:
-            doubt = _doubt(columns, proposed, task.unused, sample, has_weights=has_weights)
+            doubt = _doubt(columns, proposed, task, sample, has_weights=has_weights)
             say(Topic.COLUMNS.warning(doubt))
+        elif (
+            (other := task.alternative)
+            and not named.answer
+            and choices.confirm(_question(other, sample))
+        ):
+            columns = combined(named, other)
     kind = task_kind(rows, columns)
     return replace(data, columns=replace(columns, labels=kind.labels)), kind
 
@@ -58,7 +63,7 @@ def _is_table(columns: ColumnsSpec, sample: Sample, choices: Choices, say: Say) 
     if not (sample.may_be_documents and columns.answer.isdecimal()):
         return True
     purpose = _purpose(columns, sample)
-    if (is_table := choices.confirm(f"Should the model learn to {purpose}?")) is not None:
+    if (is_table := choices.confirm(_question(columns, sample))) is not None:
         return is_table
     say(
         Topic.COLUMNS.warning(
@@ -73,7 +78,7 @@ def _is_table(columns: ColumnsSpec, sample: Sample, choices: Choices, say: Say) 
 def _doubt(
     kept: ColumnsSpec,
     proposed: ColumnsSpec,
-    unused: Sequence[str],
+    task: Task,
     sample: Sample,
     *,
     has_weights: bool,
@@ -95,16 +100,23 @@ def _doubt(
         return f"the text looks like a table, but is read as a document: {advice}"
     else:
         lacks = "header" if header == column_numbers(len(header)) else "column 'text'"
+        if other := task.alternative:
+            advice += f"; to {_purpose(other, sample)}, use `{command} {_options(other, header)}`"
         raise ConfigError(
             f"the table has no {lacks}, and its task is unclear: {advice}",
-            f"or choose others among {listed(header)}; by number if that is a row of data."
+            f"or choose others among {listed(header)}, by name or by number."
             " `murmura new PATH --column NAME` reads one as plain text",
         )
-    cause = f", because it does not use {listed(list(map(repr, unused)))}" if unused else ""
+    unused = list(map(repr, task.unused))
+    cause = f", because it does not use {listed(unused)}" if unused else ""
     return (
         f"the run may miss this table's task{cause}: {advice}."
         f" If it is right as it is, `murmura new PATH {confirming}` confirms that"
     )
+
+
+def _question(columns: ColumnsSpec, sample: Sample) -> str:
+    return f"Should the model learn to {_purpose(columns, sample)}?"
 
 
 def _purpose(columns: ColumnsSpec, sample: Sample) -> str:

@@ -37,6 +37,15 @@ class Task:
     unused: tuple[str, ...] = ()
     """The columns that cause the doubt: they vary, and are not metadata."""
 
+    @property
+    def alternative(self) -> ColumnsSpec | None:
+        """If nothing is certain and `proposed` leaves columns out, the last one may be the answer."""
+        if self.certain or (proposed := self.proposed) is None:
+            return None
+        used = (*proposed.prompt, proposed.answer)
+        left_out = [name for name in self.unused if name not in used]
+        return replace(proposed, prompt=used, answer=left_out[-1]) if left_out else None
+
 
 def guess_task(rows: Rows, named: ColumnsSpec = _UNNAMED) -> Task:
     """Complete the columns that are named: none, an answer, or both answers of a pair."""

@@ -75,7 +75,8 @@ class Column:
         if self.is_named(*names.TARGETS, names.PERHAPS_LABEL, names.INPUT):
             return False
         is_flag = self.is_categorical and self.distinct == 2  # such as `paid` or `valid`
-        if self.is_named(names.IDENTIFIER) and not is_flag:
+        has_sentences = self.share(lambda text: text.count(" ") > 2) > 1 / 2  # such as `said`
+        if self.is_named(names.IDENTIFIER) and not (is_flag or has_sentences):
             return True
         if self.is_named(names.METADATA, names.PROVENANCE, names.RATING):
             return True

@@ -271,6 +271,16 @@ def test_an_unused_column_gets_advice_that_works_when_pasted(tmp_path, name):
     assert Reading(path, confirm=lambda _: False).rows == found.rows == kept.rows
 
 
+def test_a_column_that_the_first_guess_leaves_out_is_offered_as_the_answer(tmp_path):
+    rows = [(sentence(n), "xyz"[n % 3], sentence(100 + n % 8)) for n in range(48)]
+    path = write(tmp_path / "desk.csv", quoted([("Wrote", "Tier", "Said"), *rows]))
+    with pytest.raises(ConfigError) as refusal:
+        Reading(path)
+    pasted = Reading(path, **advised(refusal.value, 1))
+    assert pasted.rows[0] == (f"{sentence(0)}\n\nx", sentence(100))
+    assert Reading(path, confirm=lambda question: "write 'Said'" in question).rows == pasted.rows
+
+
 def test_a_doubtful_table_in_a_text_file_is_warned_of(tmp_path):
     rows = [(sentence(n), sentence(n + 50), f"Contributed as number {n}") for n in range(20)]
     (warning,) = Reading(path := write(tmp_path / "pairs.txt", literal(rows))).warnings
