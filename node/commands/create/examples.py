@@ -71,7 +71,7 @@ def survey_examples(
                 "the options for columns have no effect, because no table was read"
             )
         )
-    data = _dataset(found)
+    data = _dataset(found, kind)
     if model is not None:
         ends = set(answer_ends(found.tokenizer, found.data.chat))
         data = replace(
@@ -104,7 +104,7 @@ def reading_options(pattern: str, choices: Choices) -> ExamplesSpec:
         raise ConfigError(f"{name}: {error.problem}") from error
 
 
-def _dataset(found: Survey) -> Dataset:
+def _dataset(found: Survey, kind: TaskKind) -> Dataset:
     held_out = found.corpus.validation
     windows = -(-int(held_out["length"].sum()) // found.context)
     return Dataset(
@@ -115,5 +115,6 @@ def _dataset(found: Survey) -> Dataset:
         validation_sequences=windows if found.corpus.is_bytes else len(held_out),
         teach=found.teach,
         is_plain_text=found.data.chat is None,
-        has_labels=bool(found.data.columns.labels),
+        has_labels=bool(kind.labels)
+        or (kind is TaskKind.RECURRING_ANSWERS and found.teach == "skill"),
     )

@@ -30,6 +30,8 @@ _ALTERNATIVES: Final = re.compile(r".*(answer|alias|reference|response|solution)
 class TaskKind(Enum):
     TEXT = auto()
     ANSWERS = auto()
+    RECURRING_ANSWERS = auto()
+    """Labels if the goal is a skill, and otherwise a FAQ with several phrasings of each question."""
     LABELS = auto()
     LABEL_LISTS = auto()
     PAIRS = auto()
@@ -64,7 +66,9 @@ def task_kind(rows: Rows, columns: ColumnsSpec) -> TaskKind:
     answers = [messages[-1].content.strip() for messages in turns if messages[1:]]
     has_reasoning = 2 * sum(bool(messages[-1].reasoning) for messages in turns) > len(turns)
     has_labels = are_short(answers) if is_named else _are_labels(prompts, answers)
-    return TaskKind.LABELS if has_labels and not has_reasoning else TaskKind.ANSWERS
+    if has_reasoning or not (has_labels or are_classes(answers)):
+        return TaskKind.ANSWERS
+    return TaskKind.LABELS if has_labels else TaskKind.RECURRING_ANSWERS
 
 
 def are_classes(answers: Sequence[str]) -> bool:
