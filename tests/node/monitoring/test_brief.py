@@ -10,9 +10,9 @@ from murmura.protocols.run.overfitting import Overfitting
 from murmura.protocols.validation import ValidationHistory
 
 
-def closing(*, lost=0, rows=20, invites=True, rehearsal=None):
+def closing(*, lost=0, rows=20, invites=True, rehearsal=False):
     run = mock.Mock(teaches_facts=False, teaches_preferences=False)
-    run.name, run.training.rehearsal, run.optimizer.lr = "first", rehearsal, 3e-3
+    run.name, run.objective.has_reference, run.optimizer.lr = "first", rehearsal, 3e-3
     general = GeneralScore(20, 15, 15 - lost, lost)
     answers = Answers(9, Score(2, 2, 99), Score(20, 18, rows, right_before=1), general)
     brief = Brief(screen=None, greets=True, invites=invites, export=Path.cwd() / "tuned")
