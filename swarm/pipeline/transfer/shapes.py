@@ -12,7 +12,6 @@ from murmura.protocols.pipeline.boundary import encoded_specs
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.models.cut import Cut, cut_for
-from murmura.swarm.objectives.registry import objective_kind
 
 
 def stage_cut(run: RunSpec, stage: int) -> Cut:
@@ -58,6 +57,8 @@ def target_spec(run: RunSpec, microbatches: int, length: int = 0) -> TensorSpec:
 
 def has_length(run: RunSpec, length: int) -> bool:
     """Tell whether a call may state this length."""
+    from murmura.swarm.objectives.registry import objective_kind  # loads numpy
+
     return objective_kind(run).has_staged_length(length)
 
 

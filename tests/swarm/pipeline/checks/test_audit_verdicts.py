@@ -117,9 +117,9 @@ def pipeline(request, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("pipeline", ["adapters"], indirect=True)
 def test_the_first_stage_is_judged_by_the_gradient_of_its_parameters(pipeline):
-    sound = pipeline.audits.evidence(SOUND)[0]
+    sound = pipeline.evidence(SOUND)[0]
     assert pipeline.verdict(sound) == "passed"
-    assert pipeline.verdict(pipeline.audits.evidence(FAULTS["negated gradient"])[0]) == "failed"
+    assert pipeline.verdict(pipeline.evidence(FAULTS["negated gradient"])[0]) == "failed"
     for slot in "input", "output", "feedback", "sample":
         with pytest.raises(RemoteProtocolError):
             pipeline.verdict(replace(sound, tensors=sound.tensors | {slot: ()}))
@@ -130,7 +130,7 @@ def test_the_first_stage_is_judged_by_the_gradient_of_its_parameters(pipeline):
 @pytest.mark.parametrize("pipeline", OPTIONS, indirect=True)
 def test_faults_fail_and_another_precision_does_not(pipeline):
     def verdicts(fault):
-        return list(map(pipeline.verdict, pipeline.audits.evidence(fault)))
+        return list(map(pipeline.verdict, pipeline.evidence(fault)))
 
     assert verdicts(SOUND) == ["passed"] * 3
     assert "failed" not in verdicts(BFLOAT16)
