@@ -74,6 +74,10 @@ class Accusing:
 
     # --- status ---
 
+    @property
+    def has_open_dispute(self) -> bool:
+        return bool(self.core.unconfirmed(self._membership.capacities))
+
     def suspects(self) -> list[dict[str, str]]:
         """Return the rows of the hosts that this node, or two others, have found faulty."""
         core = self.core

@@ -59,6 +59,8 @@ class Ending:
         self.model: FinalModel | None = None
         self.name: FinalName | None = None
         self.hashes: dict[ExpertUID | None, bytes] = {}
+        self.is_disputed = False
+        """See `FinalNote`."""
         self.is_restored = False
         """The run had finished before this node started."""
         self.is_settled = False
@@ -73,8 +75,11 @@ class Ending:
     async def restore(self, remembered: FinalModel | None) -> None:
         """`remembered` is from before a restart of the mode, and may not have been written."""
         model = remembered
-        if model is None and self._context.checkpoints.enabled:
-            model = await trio.to_thread.run_sync(self._store.read_model)
+        if self._context.checkpoints.enabled:
+            note = await trio.to_thread.run_sync(self._store.read_note)
+            if note is not None and remembered in (None, note.model):
+                model = note.model
+                self.is_disputed = note.is_disputed
         if model is not None:
             await self._take(model)
             self.is_restored = True
@@ -169,8 +174,10 @@ class Ending:
         return None
 
     async def _adopt(self, model: FinalModel | None) -> None:
+        self.is_disputed = model is not None and self._live.placing.accusing.has_open_dispute
         if self._context.checkpoints.enabled:
-            write = partial(self._store.write_model, model, self._context.unix_s())
+            unix_s = self._context.unix_s()
+            write = partial(self._store.write_model, model, unix_s, is_disputed=self.is_disputed)
             await self._context.checkpoints.store("the list of the final model's parts", write)
         await self._take(model)
         log.info("the final model is %s", "fixed" if model else "given up")

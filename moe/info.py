@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from murmura.moe.defaults import DEFAULT_TABLE, prepare_failover
+from murmura.moe.final_record import final_records
 from murmura.moe.forecast import forecast, node_forecast
 from murmura.moe.timing import estimate, sample_rate
 from murmura.protocols.moe.settings import MoeSpec
@@ -173,6 +174,7 @@ INFO: Final = ModeInfo(
     check_data=check_data,
     waits_for=waits_for,
     checkpoint_parts=checkpoint_parts,
+    final_records=final_records,
     forecast=forecast,
     node_forecast=node_forecast,
     prepare_failover=prepare_failover,

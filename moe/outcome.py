@@ -20,6 +20,7 @@ from murmura.moe.training import TrunkTraining
 from murmura.protocols.answers import Answers
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
+from murmura.protocols.model_standing import ENDED_IN_DISPUTE
 from murmura.protocols.moe.messages import SnapshotOffer
 from murmura.protocols.moe.result.messages import (
     Deposit,
@@ -221,6 +222,8 @@ class Outcome:
 
     def _warnings(self) -> list[str]:
         warnings = list(self.missing.warnings)
+        if self.ending.is_disputed:
+            warnings.append(ENDED_IN_DISPUTE)
         name = self.ending.name
         held = self.ending.agreement.held(self._members.reports)
         if name is not None and (others := held.total() - held[name]):

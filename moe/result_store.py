@@ -13,7 +13,6 @@ import logging
 import shutil
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -22,8 +21,7 @@ from safetensors import SafetensorError
 from safetensors.torch import load_file
 from torch import Tensor
 
-from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.frames import unpack_untrusted
+from murmura.moe.final_record import FINAL_PART, FinalNote, note_of
 from murmura.protocols.moe.result.messages import FinalModel, Notes, Setback
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
@@ -32,7 +30,6 @@ from murmura.swarm.state.checkpoint import (
     FOLDER,
     MANIFEST_SUFFIX,
     TENSORS_SUFFIX,
-    CheckpointManifest,
     CheckpointRefusedError,
     read_manifest,
     stem_of,
@@ -47,29 +44,10 @@ from murmura.swarm.tensors.wire import bytes_of, spec_of
 
 log = logging.getLogger(__name__)
 
-FINAL_PART: Final = "final-model"
 _EPOCH: Final = 1
 """Keeps the record apart from the files of a full checkpoint of that step, whose epoch is 0."""
 _ROOM_FACTOR: Final = 3
 """A copy of the model must leave room for an export, and for the last checkpoints."""
-
-
-@dataclass(frozen=True, slots=True)
-class _Parts:
-    revision: bytes
-    model: FinalModel
-
-
-def _parts_in(record: CheckpointManifest) -> _Parts:
-    try:
-        return decode(_Parts, unpack_untrusted(record.note_bytes))
-    except (RemoteProtocolError, SchemaError) as error:
-        raise CheckpointRefusedError("it does not list the final model's parts") from error
-
-
-def recorded_model(record: CheckpointManifest) -> FinalModel:
-    """Return the model of any amendment's record. Raises CheckpointRefusedError."""
-    return _parts_in(record).model
 
 
 def serialized(parameters: Mapping[str, Tensor]) -> Iterator[memoryview]:
@@ -97,20 +75,27 @@ class ResultStore:
         self._record = self._folder.with_name(stem_of(_EPOCH, run.training.steps) + MANIFEST_SUFFIX)
         self._setbacks = folder / FOLDER / "setbacks.msgpack"
 
-    def read_model(self) -> FinalModel | None:
+    def read_note(self) -> FinalNote | None:
         try:
-            parts = _parts_in(read_manifest(self._record, self._run.run_id))
+            note = note_of(read_manifest(self._record, self._run.run_id))
         except CheckpointRefusedError:
             return None
-        return parts.model if parts.revision == revision_of(self._run) else None
+        return note if note.revision == revision_of(self._run) else None
 
-    def write_model(self, model: FinalModel | None, unix_s: float) -> None:
+    def read_model(self) -> FinalModel | None:
+        note = self.read_note()
+        return note.model if note else None
+
+    def write_model(
+        self, model: FinalModel | None, unix_s: float, *, is_disputed: bool = False
+    ) -> None:
         """As a checkpoint, the record is in the node's inventory, even if nothing else is."""
         if model is None:
             self._record.unlink(missing_ok=True)
             return
         run = self._run
-        facts = PartFacts(epoch=_EPOCH, note=msgpack.packb(encode(_Parts(revision_of(run), model))))
+        note = FinalNote(revision_of(run), model, is_disputed)
+        facts = PartFacts(epoch=_EPOCH, note=msgpack.packb(encode(note)))
         folder = self._run_folder / FOLDER
         write_checkpoint(
             folder, run.run_id, FINAL_PART, run.training.steps, {}, facts, now_unix_s=unix_s

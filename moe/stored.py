@@ -21,9 +21,11 @@ from torch import Tensor
 
 from murmura.moe.architecture import architecture_of
 from murmura.moe.disk import part_name
+from murmura.moe.final_record import final_notes, final_records
 from murmura.moe.info import TRUNK, checkpoint_parts
-from murmura.moe.result_store import FINAL_PART, ResultStore, hash_of, recorded_model
+from murmura.moe.result_store import ResultStore, hash_of
 from murmura.protocols.ids import RunID
+from murmura.protocols.model_records import usable
 from murmura.protocols.moe.result.messages import FinalModel
 from murmura.protocols.moe.result.setbacks import flaw_of, warnings_of
 from murmura.protocols.moe.settings import MoeSpec
@@ -109,10 +111,11 @@ def _earlier(
     run: RunSpec, stores: Sequence[ResultStore], checkpoints: Sequence[Checkpoint]
 ) -> StoredModel | None:
     """Return the model with which the run had finished before an amendment."""
-    records = (c.manifest for c in checkpoints if c.manifest.part == FINAL_PART)
-    for record in sorted(records, key=lambda record: -record.version):
+    notes = final_notes(checkpoints)
+    for record in usable(final_records(run, checkpoints, checkpoint_parts(run))):
+        position = record.position
         with suppress(CheckpointRefusedError, PartsMissingError):
-            model = _final(run, record.version, recorded_model(record), stores, checkpoints)
+            model = _final(run, position.step, notes[position].model, stores, checkpoints)
             return replace(model, flaw=_EARLIER, warnings=(_EARLIER,))
     return None
 

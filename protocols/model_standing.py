@@ -4,12 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Literal, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias
 
+from murmura.protocols.schema import Size
 from murmura.protocols.shown import listed
 
-Steps: TypeAlias = tuple[int, int]
+Steps: TypeAlias = Annotated[tuple[int, ...], Size(2, 2)]
 """The first and the last of consecutive steps."""
+ENDED_IN_DISPUTE: Final = (
+    "a host was accused of wrong results when the run ended, so this model may be damaged;"
+    " test it with `murmura eval MODEL DATA`"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -17,9 +22,20 @@ class ModelStanding:
     undone: Literal["faulty", "superseded"] | None = None
     """It has a suspended host's work, or the run has gone back for another reason."""
     is_settled: bool = True
-    """No audit can undo it any more. A settled model of the last step is final."""
+    """No audit can undo it any more."""
+    is_final: bool = False
     unchecked: tuple[Steps, ...] | None = None
     """The steps for which there is no evidence of an audit. None in a run without audits."""
+    disputed_after: int | None = None
+    """Its last step without the work of a host that is accused, but not proven faulty."""
+
+    @property
+    def name(self) -> Literal["unchecked", "checked", "undone", "final"]:
+        if self.undone:
+            return "undone"
+        if self.is_final:
+            return "final"
+        return "checked" if self.unchecked == () and self.disputed_after is None else "unchecked"
 
     @property
     def warnings(self) -> list[str]:
@@ -28,7 +44,16 @@ class ModelStanding:
             return ["this step has a faulty host's work, so the model may be damaged"]
         if self.undone == "superseded":
             return ["the run has since gone back to an earlier step, and discarded this one"]
-        return [unchecked_notice(self.unchecked)] if self.unchecked else []
+        unchecked = [unchecked_notice(self.unchecked)] if self.unchecked else []
+        if self.disputed_after is None:
+            return unchecked
+        if self.is_settled:
+            return [*unchecked, ENDED_IN_DISPUTE]
+        dispute = (
+            f"a host is accused of wrong results after step {self.disputed_after:,}, so this model"
+            " may be damaged; `murmura status` names it while the node runs"
+        )
+        return [*unchecked, dispute]
 
 
 Judge: TypeAlias = Callable[[int, int], ModelStanding]

@@ -23,6 +23,8 @@ from murmura.swarm.planning.tables import ModeTable, Table
 from murmura.swarm.units import Unit
 
 if TYPE_CHECKING:
+    from murmura.protocols.model_records import ModelRecord
+    from murmura.swarm.state.checkpoint import Checkpoint
     from murmura.swarm.state.inventory import StoredRun
 
 
@@ -213,9 +215,16 @@ class ModeInfo:
     unused_settings: Callable[[RunSpec], UnusedSettings] = lambda run: iter(())
     """The keys that the run's other settings leave without effect."""
     disputed_after: Callable[[Path, RunSpec], int | None] = lambda folder, run: None
-    """Reads from the run directory the last step without an accused host's work, if one is accused."""
+    """Reads from the run directory the last step without an accused host's work, if one is accused.
+
+    It is for a mode whose `set_aside_faulty` does not mark disputes itself.
+    """
     set_aside_faulty: Callable[[StoredRun, Sequence[Path]], StoredRun] = lambda stored, _: stored
     """Applies `StoredRun.judged_by`, with the evidence in these directories of the run."""
+    final_records: Callable[[RunSpec, Sequence[Checkpoint], Sequence[str]], list[ModelRecord]] = (
+        lambda run, checkpoints, parts: []
+    )
+    """Reads the final models of a mode whose parts count separate steps."""
     prepare_failover: Callable[[RunSpec], tuple[Table, str]] | None = None
     """Returns the mode's keys for `deadlines.failover_s`, and ends the words `survivors continue`."""
     last_members: Callable[[Path], frozenset[PeerID]] = lambda folder: frozenset()

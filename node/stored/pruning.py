@@ -100,8 +100,7 @@ def _needed(stored: StoredRun, run: RunSpec) -> set[Checkpoint]:
     needed = {found[0] for found in by_part.values()}
     # With the copies of other stages, an older step may be the newest complete one.
     parts = info_of(run.mode).checkpoint_parts(run)
-    shared = [c for c in stored.states if c.manifest.part in parts]
-    steps = {model.step for model in whole_models(shared, parts)[:1]}
+    steps = {model.step for model in whole_models(stored.states, parts)[:1]}
     needed |= {c for c in stored.checkpoints if c.manifest.version in steps}
     return needed if not stored.refused and _are_intact(needed) else set()
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from murmura.node.machine.host.paths import KEPT_RUN, Paths
-from murmura.node.modes import info_of
+from murmura.node.stored.checkpoints.judged import judged
 from murmura.node.stored.run.disk import stored_spec
 from murmura.node.stored.run.last_run import addressed_run
 from murmura.node.stored.run.siblings import node_folders
@@ -32,20 +32,12 @@ def stored_runs(state_dir: Path, also: Sequence[Path] = ()) -> Iterator[StoredRu
             continue
         found.append(read_inventory(folder, run_id, _spec(folder, run_id)))
     for stored in found:
-        yield _judged(stored, found)
+        yield judged(stored, found)
 
 
 def read_stored(folder: Path, run_id: RunID) -> StoredRun:
     """Raises NodeError if the run's amendments are damaged."""
-    return _judged(read_inventory(folder, run_id, _spec(folder, run_id)))
-
-
-def _judged(stored: StoredRun, others: Sequence[StoredRun] = ()) -> StoredRun:
-    """Another directory of the run may record a suspension that this one lacks."""
-    if (run := stored.spec) is None:
-        return stored
-    same = {each.folder for each in others if each.spec and each.spec.phase_id == run.phase_id}
-    return info_of(run.mode).set_aside_faulty(stored, sorted({stored.folder, *same}))
+    return judged(read_inventory(folder, run_id, _spec(folder, run_id)))
 
 
 def last_spec(paths: Paths) -> RunSpec | None:

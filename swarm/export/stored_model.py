@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -14,6 +13,7 @@ from murmura.swarm.hosting.module import PARAMETERS
 from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint
+from murmura.swarm.state.checksums import sha256_of
 from murmura.swarm.state.inventory import StartFile
 from murmura.swarm.state.portable import parameters_in
 
@@ -49,8 +49,7 @@ def load_parameters(checkpoint: Checkpoint) -> dict[str, Tensor]:
 def load_start(start: StartFile) -> StoredModel:
     """Return the model from which an amendment starts. Raises CheckpointRefusedError, ExportError."""
     try:
-        with start.path.open("rb") as file:
-            sha256 = hashlib.file_digest(file, "sha256").hexdigest()
+        sha256 = sha256_of(start.path)
     except OSError as error:
         raise CheckpointRefusedError(f"{start.path} cannot be read: {error.strerror}") from error
     if sha256 != start.sha256:

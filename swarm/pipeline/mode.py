@@ -72,6 +72,7 @@ from murmura.swarm.pipeline.recovery.journal import JOURNAL, Journal
 from murmura.swarm.pipeline.recovery.merging import HistoryEndsError
 from murmura.swarm.pipeline.recovery.recorder import Recorder
 from murmura.swarm.pipeline.recovery.restarting import RestartOptions
+from murmura.swarm.pipeline.recovery.sealing import Sealing
 from murmura.swarm.pipeline.recovery.superseded import Superseded
 from murmura.swarm.pipeline.recutting import StageRecutter, adopt_recut_best
 from murmura.swarm.pipeline.resuming import Resuming
@@ -173,6 +174,7 @@ class PipelineMode:
         self._initial: InitialState | None = None
         self._audit_store = AuditStore(context)
         self._auditing: Auditing | None = None
+        self._sealing = Sealing(context, lambda: self._audit_store.evidence(self._last))
         self._superseded = Superseded(
             context.checkpoints,
             context.contributions,
@@ -277,6 +279,7 @@ class PipelineMode:
             nursery.start_soon(self._superseded.run, resources.compute)
             nursery.start_soon(self._prepare_data, peer, generation.client)
             nursery.start_soon(self._presence.run)
+            nursery.start_soon(self._sealing.run)
             nursery.start_soon(self._journal.keep_retrying)
             nursery.start_soon(self._forcing.run, peer, lambda: self._needs_operator(peer))
             task_status.started()
@@ -352,6 +355,7 @@ class PipelineMode:
                 nursery.start_soon(self._presence.withdraw)
                 nursery.start_soon(peer.come_to_rest)
         await self._audit_store.save()
+        await self._sealing.seal()
 
     async def hand_over(self) -> Handover | None:
         if self._peer is None or self._monitor is None:

@@ -5,10 +5,18 @@ Resuming, exporting, amending, pruning and a team's queue all start from it, in 
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from murmura.protocols.ids import RunID
+from murmura.protocols.model_records import (
+    START_PART,
+    ModelRecord,
+    Position,
+    StoredPart,
+    records_of,
+)
 from murmura.protocols.model_standing import Judge, ModelStanding, without_evidence
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import ValidationHistory
@@ -18,6 +26,7 @@ from murmura.swarm.state.checkpoint import FOLDER, WHOLE, Checkpoint, Refused, s
 from murmura.swarm.state.copy_files import scan_copies
 from murmura.swarm.state.final import FinalRecord, read_final
 from murmura.swarm.state.start import parameters_file
+from murmura.swarm.state.whole_models import part_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +76,13 @@ class StoredRun:
 
     def standing(self, step: int) -> ModelStanding:
         """Judge the model after a step, in the history of the newest state that counts."""
-        return self.judge(max((state.manifest.epoch for state in self.states), default=0), step)
+        return self._standing(max((state.manifest.epoch for state in self.states), default=0), step)
+
+    def records(self, parts: Collection[str]) -> list[ModelRecord]:
+        """Describe the models that consist of these parts, the undone ones included."""
+        start = self.start
+        first = StoredPart(Position(0, start.step), START_PART, start.sha256) if start else None
+        return records_of(map(part_of, (*self.states, *self.undone)), parts, self._standing, first)
 
     @property
     def undone(self) -> list[Checkpoint]:
@@ -81,6 +96,13 @@ class StoredRun:
     @property
     def has_weights(self) -> bool:
         return bool(self.states or self.best or self.start or self.undone)
+
+    def _standing(self, term: int, step: int) -> ModelStanding:
+        standing = self.judge(term, step)
+        is_last = self.spec is not None and step >= self.spec.training.steps
+        has_passed_last_audit = standing.unchecked is not None and standing.is_settled
+        has_ended = self.final is not None or has_passed_last_audit
+        return replace(standing, is_final=is_last and has_ended and not standing.undone)
 
 
 def inventory_of(folder: Path, run: RunSpec) -> StoredRun:

@@ -9,6 +9,8 @@ import trio
 
 from murmura.node.stored.run.siblings import write_siblings
 from murmura.swarm.pipeline.recovery.account_file import ACCOUNT_FILE
+from murmura.swarm.pipeline.recovery.audits_file import AUDITS_FILE
+from murmura.swarm.pipeline.recovery.journal import JOURNAL
 from murmura.swarm.pipeline.stage.transcript import Transcript
 from testkit.attacks.stages import FALSE_ACCUSER, FAULTS, SOUND
 from testkit.world.exports import model_hash
@@ -403,5 +405,35 @@ def test_a_restart_during_the_last_audit_repeats_it(restarted):
             node.start()
         await world.until(lambda: named(hosts[0], "suspensions") or hosts[0].progress.finished)
         assert named(hosts[0], "suspensions") == {str(hosts[1].peer_id)}
+
+    play(scenario)
+
+
+async def standings(node, flags=""):
+    listed = json.loads(await node.output(f"checkpoints list --json {flags}"))
+    return {row["step"]: row["standing"] for row in listed["models"]}
+
+
+def test_undone_steps_stay_undone_without_their_evidence_and_after_a_recut():
+    async def scenario(world):
+        _, hosts = await start(world, THREE.with_keys({"training.steps": 5}))
+        owner, faulty, other = hosts
+        set_fault(faulty, NEGATED)
+        await world.until(lambda: named(owner, "suspensions") and owner.step == 1)
+        await trio.sleep(10)
+        await other.kill()
+        for name in JOURNAL, AUDITS_FILE, ACCOUNT_FILE:
+            next(other.state_dir.glob(f"runs/*/{name}")).unlink()
+        (row,) = json.loads(await other.output("runs --json"))["runs"]
+        assert (row["state"], row["step"]) == ("stopped", 1)
+        assert await standings(other, also(hosts)) == {1: "checked", 5: "undone"}
+
+        other.start()
+        await trio.sleep(60)
+        await owner.output("amend --recut --steps 3")
+        await final_model(world, owner, other)
+        assert (await standings(owner))[3] == "final"
+        refused = await owner.murmura("amend --rewind 5 --steps 8")
+        assert "step 5 has a faulty host's work" in refused.stderr
 
     play(scenario)

@@ -65,3 +65,20 @@ def test_a_faulty_host_does_not_train_on_while_the_others_lack_room():
         assert not faulty.mode._peer.server.hosted
 
     play(scenario)
+
+
+def test_an_accusation_that_is_open_at_the_end_marks_the_final_model_for_good():
+    async def scenario(world):
+        nodes = a, b, c = await Run(world, KINDS["moe"]).start(a="", b="", c="")
+        await world.until(lambda: a.step >= a.run.training.steps - 4 if a.run else False)
+        c.mode._placing.accusing.accuse(b.peer_id, b.mode._placing.core.uids[0])
+        await world.until(lambda: all(node.progress.finished for node in nodes))
+        for node in nodes:
+            await node.kill()
+        assert "was accused" in (await a.murmura("export stopped")).stderr
+        assert ": final" in await a.output("checkpoints list")
+        a.start()
+        await world.until(lambda: a.progress.finished)
+        assert "was accused" in (await a.murmura("export running")).stderr
+
+    play(scenario)

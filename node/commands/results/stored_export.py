@@ -13,6 +13,7 @@ from typing import Any
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.paths import Paths
 from murmura.node.modes import info_of
+from murmura.node.stored.checkpoints.judged import standing_of
 from murmura.node.stored.exports.collected import CollectedModel
 from murmura.node.stored.exports.destination import guard_for
 from murmura.node.stored.exports.options import (
@@ -183,15 +184,9 @@ def export_runs(
                 " reads the others from their hosts' state directories"
             )
     if not abandoned:
-        standing = undone or _standing(runs, facts["step"])
+        standing = undone or standing_of(spec, runs, facts["step"])
         facts |= {"unchecked_steps": standing.unchecked}
         warnings += standing.warnings
-    audited = info_of(spec.mode).disputed_after(folder, spec)
-    if audited is not None and audited < facts["step"]:
-        warnings.append(
-            f"a host is accused of wrong results after step {audited:,}, so this model may"
-            " be damaged; start the node, and see `murmura status`"
-        )
     credited = () if abandoned else read_ledger(folder).entries  # of the surviving lineage
     is_scored = not (abandoned or options.merge == "original")
     answers = stored_answers(folder, spec, facts["step"]) if is_scored else None
@@ -223,15 +218,6 @@ def _usable_states(
             "resume the run with `murmura run`, and see `murmura status`",
         )
     return found, None
-
-
-def _standing(runs: Sequence[StoredRun], step: int) -> ModelStanding:
-    """Judge a step by the directory of the node that has come furthest."""
-
-    def newest_state(run: StoredRun) -> tuple[int, int]:
-        return max((state.manifest.order for state in run.states), default=(0, 0))
-
-    return max(runs, key=newest_state).standing(step)
 
 
 def _without_outdated_devices(runs: Sequence[StoredRun]) -> list[StoredRun]:

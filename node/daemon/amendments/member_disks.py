@@ -74,9 +74,8 @@ class MemberDisks:
 
     def _undisputed_states(self) -> list[Checkpoint]:
         """Blocks. A suspended host still has the steps that the other members have undone."""
-        states = judged_inventory(self._folder, self._run).states
-        last = self._info.disputed_after(self._folder, self._run)
-        return [state for state in states if last is None or state.manifest.version <= last]
+        stored = judged_inventory(self._folder, self._run)
+        return [s for s in stored.states if stored.judge(*s.manifest.order).disputed_after is None]
 
     async def _own(self) -> Disk:
         manifests = (checkpoint.manifest for checkpoint in await self._states())

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import shutil
 import tempfile
 from collections.abc import Callable
@@ -14,10 +13,14 @@ from murmura.node.errors import NodeError
 from murmura.node.machine.host.paths import make_private_dir
 from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.checkpoints.judged import judged_inventory
+from murmura.protocols.model_standing import Judge, without_evidence
+from murmura.protocols.run import RunSpec
 from murmura.swarm.state.abandoned import abandoned_checkpoints
 from murmura.swarm.state.best_files import scan_best
 from murmura.swarm.state.checkpoint import scan
+from murmura.swarm.state.checksums import sha256_of
 from murmura.swarm.state.copy_files import scan_copies
+from murmura.swarm.state.record_file import read_records
 from murmura.swarm.state.start import PARAMETERS_SUFFIX, parameters_file
 
 Rewind: TypeAlias = int | Literal["best"] | None
@@ -44,8 +47,7 @@ def capture(store: Store, daemon: Daemon | None, rewind: Rewind) -> tuple[int, s
 
 def store_by_hash(store: Store, path: Path) -> str:
     """Move a file of parameters to where an amendment can name it, and return its hash."""
-    with path.open("rb") as file:
-        sha256 = hashlib.file_digest(file, "sha256").hexdigest()
+    sha256 = sha256_of(path)
     path.replace(parameters_file(store.folder, sha256))
     return sha256
 
@@ -88,6 +90,7 @@ def _write_step(path: Path, store: Store, daemon: Daemon | None, step: int) -> i
 
     chain = store.active()
     known = set()
+    is_faulty = False
     run = chain.run
     abandoned = abandoned_checkpoints(store.folder, run.run_id)
     known |= {checkpoint.manifest.version for checkpoint in abandoned}
@@ -101,6 +104,10 @@ def _write_step(path: Path, store: Store, daemon: Daemon | None, step: int) -> i
             daemon("gather", phase=phase, step=step, into=into)
         found = scan(folder, run.run_id)[0] + scan(path.parent / phase, run.run_id)[0]
         found += scan_copies(folder, run.run_id)
+        judge = _judge_of(folder.parent, store, run)
+        faulty = {c for c in found if judge(*c.manifest.order).undone == "faulty"}
+        is_faulty |= any(checkpoint.manifest.version == step for checkpoint in faulty)
+        found = [checkpoint for checkpoint in found if checkpoint not in faulty]
         best, _ = scan_best(folder, run.run_id)
         known |= {checkpoint.manifest.version for checkpoint in (*found, *best.values())}
         with suppress(NodeError):
@@ -118,10 +125,19 @@ def _write_step(path: Path, store: Store, daemon: Daemon | None, step: int) -> i
                 copy = _copy_parameters if start.cut else shutil.copyfile
                 copy(file, path)
                 return step
+    missing = f"no complete checkpoint of step {step} was found"
     raise NodeError(
-        f"no complete checkpoint of step {step} was found",
+        f"step {step} has a faulty host's work" if is_faulty else missing,
         f"this node has checkpoints at these steps: {', '.join(map(str, sorted(known))) or 'none'}",
     )
+
+
+def _judge_of(folder: Path, store: Store, run: RunSpec) -> Judge:
+    """Of an earlier phase, only the records remain valid."""
+    if folder == store.folder:
+        return judged_inventory(folder, run).judge
+    sealed = read_records(folder, run.run_id)
+    return sealed.standing if sealed else without_evidence
 
 
 def _copy_parameters(source: Path, target: Path) -> None:

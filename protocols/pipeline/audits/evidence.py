@@ -24,12 +24,16 @@ class Evidence:
             return ModelStanding(undone="faulty", is_settled=False)
         if self._is_superseded(term, step):
             return ModelStanding(undone="superseded", is_settled=False)
+        disputed = self.disputed_after
+        if disputed is not None and step <= disputed:
+            disputed = None
         if (account := self.account) is None:
-            return ModelStanding()
+            return ModelStanding(is_settled=disputed is None, disputed_after=disputed)
         if self.newest is not None and self.newest.epoch != account.term:
             account = account.following(self.newest, self.newest.view)
         is_settled = account.settled and step <= account.step
-        return ModelStanding(is_settled=is_settled, unchecked=account.unchecked_steps(step))
+        unchecked = account.unchecked_steps(step)
+        return ModelStanding(is_settled=is_settled, unchecked=unchecked, disputed_after=disputed)
 
     def faulty_after(self, term: int, step: int) -> int | None:
         """Return the last sound step of a model that has a suspended host's work."""

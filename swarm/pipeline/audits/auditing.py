@@ -206,6 +206,7 @@ class Auditing:
         holdings = copying.core.holdings if copying and copying.core else None
         inventories = holdings.inventories if holdings else {}
         chosen = self._chosen
+        is_at_end = record.step >= self._context.run.training.steps
         return Situation(
             record=record,
             leader=ledger.leader_peer or record.lead,
@@ -214,7 +215,7 @@ class Auditing:
             weights={peer: inventory.weights for peer, inventory in inventories.items()},
             copied_steps=holdings.complete_steps if holdings else (),
             is_copying=bool(copying and chosen and copying.is_fetching(chosen.record.step - 1)),
-            resumable_steps=holdings.resumable_steps if holdings else (),
+            resumable_steps=holdings.resumable_steps if holdings and is_at_end else (),
         )
 
     def _feed(self, event: Event) -> None:

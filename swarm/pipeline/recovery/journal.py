@@ -6,6 +6,7 @@ An entry is the msgpack array `[crc32, bytes of the record]`. Releases before 0.
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import zlib
 from collections import deque
@@ -19,6 +20,8 @@ import msgpack
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.view import Record
 from murmura.protocols.schema import decode, encode
+
+log = logging.getLogger(__name__)
 
 JOURNAL: Final = "records.msgpack"
 """The file of decided records, in the run's directory."""
@@ -104,10 +107,22 @@ def read_journal(path: Path) -> Iterator[Record]:
     """Yield the intact records kept at `path`, oldest first. Raises OSError."""
     for part in (path.with_suffix(".old"), path):
         if part.exists():
-            with part.open("rb") as file, suppress(ValueError):  # damaged framing ends a file
-                for entry in msgpack.Unpacker(file):
-                    with suppress(ValueError):
-                        yield _record_in(entry)
+            yield from _intact_records(part)
+
+
+def _intact_records(path: Path) -> Iterator[Record]:
+    damaged = 0
+    with path.open("rb") as file:
+        try:
+            for entry in msgpack.Unpacker(file):
+                try:
+                    yield _record_in(entry)
+                except ValueError:
+                    damaged += 1
+        except ValueError:
+            log.warning("the journal cannot be read to its end: path=%s", path)
+    if damaged:
+        log.warning("skipping damaged entries of the journal: path=%s count=%d", path, damaged)
 
 
 def _record_in(entry: Any) -> Record:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from murmura.protocols.model_standing import ModelStanding
 from murmura.protocols.pipeline.audits.evidence import Evidence
@@ -14,9 +14,8 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.pipeline.recovery.account_file import read_account
 from murmura.swarm.pipeline.recovery.audits_file import read_state
 from murmura.swarm.pipeline.recovery.journal import stored_record
-
-if TYPE_CHECKING:
-    from murmura.swarm.state.inventory import StoredRun
+from murmura.swarm.state.inventory import StoredRun, inventory_of
+from murmura.swarm.state.record_file import SealedRecords, read_records, write_records
 
 
 def read_evidence(folder: Path, run: RunSpec) -> Evidence:
@@ -25,7 +24,7 @@ def read_evidence(folder: Path, run: RunSpec) -> Evidence:
 
 
 def judged(stored: StoredRun, folders: Sequence[Path] = ()) -> StoredRun:
-    """Set the undone states aside.
+    """Set the undone states aside. The sealed records stand in for a journal that is lost or cut.
 
     Args:
       folders: Further directories of the run. A suspended host's own may not record its suspension.
@@ -33,22 +32,39 @@ def judged(stored: StoredRun, folders: Sequence[Path] = ()) -> StoredRun:
     run = stored.spec
     assert run is not None
     own = read_evidence(stored.folder, run)
-    known = [own, *(read_evidence(folder, run) for folder in folders if folder != stored.folder)]
+    sealed = read_records(stored.folder, run.run_id)
+    if sealed and own.newest and own.newest.epoch >= sealed.term:
+        sealed = None
+    accusing = (f for f in folders if f != stored.folder and read_state(f, run).suspensions)
+    known = [own, *(read_evidence(folder, run) for folder in accusing)]
+
+    @cache
+    def with_account() -> Evidence:
+        has_audits = pipeline_of(run).audits
+        return replace(own, account=read_account(stored.folder, run)) if has_audits else own
 
     def faulty_after(term: int, step: int) -> int | None:
         steps = (evidence.faulty_after(term, step) for evidence in known)
         return min((step for step in steps if step is not None), default=None)
 
     def by_history(term: int, step: int) -> ModelStanding:
-        accusing = (each for each in known if each.faulty_after(term, step) is not None)
-        return next(accusing, own).standing(term, step)
+        if faulty_after(term, step) is not None:
+            return ModelStanding(undone="faulty", is_settled=False)
+        return (sealed or own).standing(term, step)
 
-    def with_account(term: int, step: int) -> ModelStanding:
-        if (standing := by_history(term, step)).undone or not pipeline_of(run).audits:
-            return standing
-        return replace(own, account=read_account(stored.folder, run)).standing(term, step)
+    def in_full(term: int, step: int) -> ModelStanding:
+        standing = by_history(term, step)
+        return standing if sealed or standing.undone else with_account().standing(term, step)
 
     if own.newest and (sound := faulty_after(own.newest.epoch, own.newest.step)) is not None:
         best = {part: c for part, c in stored.best.items() if part.validation.step <= sound}
         stored = replace(stored, best=best, history=stored.history.until(sound))
-    return replace(stored.judged_by(by_history), judge=with_account)
+    return replace(stored.judged_by(by_history), judge=in_full)
+
+
+def seal_records(folder: Path, run: RunSpec, evidence: Evidence, parts: Sequence[str]) -> None:
+    """Store what a running node knows about the models on its disk. Raises OSError."""
+    if evidence.newest is None:
+        return
+    if records := inventory_of(folder, run).judged_by(evidence.standing).records(parts):
+        write_records(folder, run.run_id, SealedRecords(evidence.newest.epoch, tuple(records)))

@@ -24,6 +24,7 @@ from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.hints import EXPORTED_RUN, complete_hints
 from murmura.node.modes import info_of
 from murmura.node.stored.catalogue import Entry, catalogue, choose, handle_of
+from murmura.node.stored.checkpoints.judged import model_records
 from murmura.node.stored.removal import reserved
 from murmura.node.stored.run import model_store
 from murmura.node.stored.run.disk import EARLIER, checkpoint_bytes, checkpoint_folders
@@ -107,6 +108,9 @@ def list_command(*, name: str, folders: tuple[Path, ...], as_json: bool, node: C
     had to leave behind comes last, marked `abandoned`. Steps that a pipeline has undone are marked
     `superseded`.
 
+    For a split model, each step of which all parts are here is also listed as a whole, with its
+    standing: `final`, `checked` (audits cover all its steps), `unchecked` or `undone`.
+
     For each run, also print a `[start]` table for its newest complete step. Add it to a run file to
     start a new run from that checkpoint. In moe runs, checkpoints written by
     `murmura export --checkpoint` are marked as gathered.
@@ -123,6 +127,7 @@ def list_command(*, name: str, folders: tuple[Path, ...], as_json: bool, node: C
     best = [_row(run, c, part.validation) for run in runs for part, c in run.best.items()]
     abandoned = [_row(run, checkpoint) for run in runs for checkpoint in run.abandoned]
     refused = [_refused_row(item) for run in runs for item in run.refused + run.best_refused]
+    models = _model_rows(runs)
     if as_json:
         listed = [encode(start) for start in starts]
         print_json(
@@ -131,6 +136,7 @@ def list_command(*, name: str, folders: tuple[Path, ...], as_json: bool, node: C
                 "checkpoints": rows,
                 "best": best,
                 "abandoned": abandoned,
+                "models": models,
                 "starts": listed,
                 "refused": refused,
             }
@@ -146,6 +152,8 @@ def list_command(*, name: str, folders: tuple[Path, ...], as_json: bool, node: C
             f"{'  gathered' * row['gathered']}{'  abandoned' * (row in abandoned)}"
             f"{'  superseded' * row['superseded']}{_loss_text(row)}  sha256 {row['sha256'][:12]}"
         )
+    for row in models:
+        click.echo(f"{row['run_id'][:8]}  whole model of step {row['step']}: {row['standing']}")
     for row in refused:
         click.echo(f"refused: {row['path']}: {row['reason']}", err=True)
     if not rows:
@@ -177,6 +185,23 @@ def _runs(node: ChosenNode, name: str, also: tuple[Path, ...] = ()) -> list[Stor
         return runs
     chosen = choose([Entry(run.run_id, run.folder, run.spec) for run in runs], name, prefix_min=1)
     return [run for run in runs if run.run_id == chosen.run_id]
+
+
+def _model_rows(runs: list[StoredRun]) -> list[dict[str, Any]]:
+    specs = {run.run_id: run.spec for run in reversed(runs) if run.spec}
+    return [
+        {
+            "run_id": str(run_id),
+            **encode(record.position),
+            "parent": record.parent and encode(record.parent),
+            "parts": record.parts,
+            "standing": record.standing.name,
+            "warnings": record.standing.warnings,
+        }
+        for run_id, spec in specs.items()
+        for record in reversed(model_records(spec, [run for run in runs if run.run_id == run_id]))
+        if record.is_whole
+    ]
 
 
 def _loss_text(row: dict[str, Any]) -> str:

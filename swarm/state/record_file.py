@@ -1,0 +1,51 @@
+"""The sealed file with the records of a node's stored models. Functions block, and need no torch.
+
+It is among the checkpoints, so what is known about them survives the loss of the evidence, and moves
+with them when an amendment sets them aside.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from murmura.protocols.ids import RunID
+from murmura.protocols.model_records import ModelRecord, recorded_standing
+from murmura.protocols.model_standing import ModelStanding
+from murmura.protocols.schema import Natural, SchemaError, decode, encode
+from murmura.swarm.state.checkpoint import FOLDER
+from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
+
+log = logging.getLogger(__name__)
+
+RECORD_FILE: Final = "models.msgpack"
+
+
+@dataclass(frozen=True, slots=True)
+class SealedRecords:
+    term: Natural
+    """The newest term that the node knew when it wrote them."""
+    records: tuple[ModelRecord, ...]
+
+    def standing(self, term: int, step: int) -> ModelStanding:
+        """See `protocols.model_standing.Judge`."""
+        return recorded_standing(self.records, term, step)
+
+
+def read_records(folder: Path, run: RunID) -> SealedRecords | None:
+    """Return None if a run's directory has none, as before release 0.11, or if they are damaged."""
+    path = folder / FOLDER / RECORD_FILE
+    try:
+        if body := read_sealed(path, run):
+            return decode(SealedRecords, body)
+    except (FileRefusedError, SchemaError) as error:
+        log.warning("the records of stored models are rebuilt: path=%s reason=%s", path, error)
+    return None
+
+
+def write_records(folder: Path, run: RunID, sealed: SealedRecords) -> None:
+    """Raises OSError."""
+    (folder / FOLDER).mkdir(mode=0o700, exist_ok=True)
+    write_sealed(folder / FOLDER / RECORD_FILE, run, encode(sealed))
