@@ -33,6 +33,7 @@ class Exemption(enum.Enum):
 
     # A node may lack a result, or have another one.
     NO_BASE_MODEL = "A node cannot check or export an expert before it has loaded the base model."
+    DAMAGED_BASE = "The node has not run long enough to fetch its damaged base model, and says so."
     STEPS_UNDONE = "Audits have undone every step that the node stores."
     JOB_ON_FULL_DISK = "The job has exported the model, but had no room for the others' parts."
     BEST_MODEL = "`train` and `join` save an earlier checkpoint if it is clearly better."

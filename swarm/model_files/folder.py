@@ -246,6 +246,16 @@ def check_files(folder: Path, sha256: str, version: int = 1) -> tuple[NamedFile,
     return files
 
 
+def check_download(folder: Path, sha256: str, version: int) -> None:
+    """Raise DataError if a node's download is damaged. Those directories are named by their hash."""
+    if not folder.resolve().name.startswith(sha256):
+        return
+    try:
+        check_files(folder, sha256, version)
+    except DataError as error:
+        raise DataError(f"the base model in {folder} {_DAMAGED}") from error
+
+
 def is_weight_file(name: str) -> bool:
     """Tell whether an entry of a run's list of model files holds weights."""
     return bool(_SHARD.fullmatch(name))

@@ -53,3 +53,19 @@ def test_the_parameters_of_an_amendment_are_fetched_again():
         assert await check_replaced(world, b, [path])
 
     play(scenario)
+
+
+def test_a_stopped_member_exports_no_damaged_tokenizer():
+    async def scenario(world):
+        _, b = await Run(world, KINDS["gossip, shards"]).start(a="", b="")
+        await world.until(lambda: b.step > 4)
+        await b.stop()
+        damage(next(b.state_dir.glob("models/*/tokenizer.json")))
+        refused = await b.murmura("export model")
+        assert refused.code == 1
+        assert "downloads the damaged files again when it starts" in refused.stderr
+        b.start()
+        await world.until(lambda: b.step > 4)
+        await b.output("export model")
+
+    play(scenario)

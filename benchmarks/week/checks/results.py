@@ -65,6 +65,8 @@ class Results:
         if node.daemon is not life[0] or node.participation is not life[1]:
             return await self.export(node)  # it has restarted meanwhile
         self._findings.counts["exports"] += 1
+        names_damage = "downloads the damaged files again" in command.stderr
+        exemptions[Exemption.DAMAGED_BASE] = names_damage and not node.progress.in_run
         if command.code != 0 and not self._findings.excuses(exemptions) and must_succeed:
             self._findings.fail("failed_exports", f"{node} stores a model, and says {command}")
         if command.code != 0:

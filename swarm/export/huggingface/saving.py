@@ -50,6 +50,7 @@ from murmura.swarm.model_files.folder import (
     TEMPLATE,
     TOKENIZER,
     TOKENIZER_EXTRAS,
+    check_download,
     end_tokens,
     has_tokenizer_template,
     processor_template,
@@ -103,6 +104,7 @@ def save_folder(
         raise DataError("this run trains the whole model: there is nothing to merge")
     source = Path(model.folder)
     adapts = model.lora is not None and not merges(model, merge)
+    check_download(source, model.sha256, model.files)
     _check_export(path, source, adapts=adapts)
     dtype = dtype or ("float32" if adapts else default_dtype(model, data))
     check_dtype(dtype)
