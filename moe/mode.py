@@ -18,6 +18,7 @@ from murmura.moe.architecture import architecture_of
 from murmura.moe.capacity import expert_bytes_max, find_capacity
 from murmura.moe.disk import part_name, part_of
 from murmura.moe.exporting import Exporting
+from murmura.moe.final_record import FINAL_PART
 from murmura.moe.forecast import expert_count, expert_parameters, trunk_parameters
 from murmura.moe.gathering import LiveExperts
 from murmura.moe.huggingface.rows import RowCodec
@@ -30,7 +31,6 @@ from murmura.moe.outcome import COMPLETE, FORCE_HINT, Outcome
 from murmura.moe.peer import ExpertPeer, PeerSettings
 from murmura.moe.placing import ExpertPlacing
 from murmura.moe.probes import ExpertProbe, LayerProbe, Prober
-from murmura.moe.result_store import FINAL_PART
 from murmura.moe.server import ROWS_MAX
 from murmura.moe.stored import HeldPart, Inventory, store_inventory
 from murmura.moe.table import call_figures, expert_rows, host_rows

@@ -13,10 +13,13 @@ from typing import Final
 from murmura.node.errors import NodeError, NotRunningError
 from murmura.node.machine.host.paths import REPORT_SUFFIX, Paths
 from murmura.node.stored.run.disk import stored_spec
+from murmura.node.stored.run.versions import Version, read_version
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import shown
+from murmura.swarm.state.checkpoint import FOLDER
+from murmura.swarm.state.final import FINAL
 
 _PREFIX_MIN: Final = 4
 """A shorter word is too likely to be the start of an ID by chance."""
@@ -34,23 +37,42 @@ class Entry:
         return self.spec.name if self.spec else ""
 
     @property
+    def version(self) -> Version | None:
+        return read_version(self.folder, self.run_id)
+
+    @property
+    def versioned_name(self) -> str:
+        """As in `faq@2`."""
+        return f"{self.name}@{version.number}" if (version := self.version) else self.name
+
+    @property
+    def has_finished(self) -> bool:
+        return (self.folder / FOLDER / FINAL).exists()
+
+    @property
     def title(self) -> str:
         return f"{shown(self.name)} ({self.run_id.short})" if self.name else self.run_id.short
 
     def is_called(self, text: str, prefix_min: int = _PREFIX_MIN) -> bool:
         text = _normalized(text)
         is_prefix = len(text) >= prefix_min and str(self.run_id).startswith(text)
-        return bool(text) and (is_prefix or text == _normalized(self.name))
+        is_version = "@" in text and text == _normalized(self.versioned_name)
+        return bool(text) and (is_prefix or is_version or text == _normalized(self.name))
 
 
 def catalogue(paths: Paths) -> list[Entry]:
-    """Return the stored runs, sorted by name."""
+    """Return the stored runs, sorted by name and version."""
     entries = []
     for folder in filter(Path.is_dir, paths.state_dir.glob("runs/*")):
         with suppress(ValueError):
             run_id = RunID.from_text(folder.name)
             entries.append(Entry(run_id, folder, stored_spec(folder, run_id)))
-    return sorted(entries, key=lambda entry: (_normalized(entry.name), str(entry.run_id)))
+
+    def order(entry: Entry) -> tuple[str, int, str]:
+        number = version.number if (version := entry.version) else 0
+        return _normalized(entry.name), number, str(entry.run_id)
+
+    return sorted(entries, key=order)
 
 
 def find_run(paths: Paths, name: str) -> Entry:
@@ -59,10 +81,28 @@ def find_run(paths: Paths, name: str) -> Entry:
 
 
 def choose(entries: Sequence[Entry], name: str, prefix_min: int = _PREFIX_MIN) -> Entry:
-    """Owners choose the names, so a name never wins over another run's ID. Raises NodeError."""
-    found = {entry.run_id: entry for entry in entries if entry.is_called(name, prefix_min)}
+    """A job's name means its newest finished version, or else its newest. Raises NodeError."""
+    versions = versions_called(entries, name, prefix_min)
+    return next((entry for entry in reversed(versions) if entry.has_finished), versions[-1])
+
+
+def versions_called(
+    entries: Sequence[Entry], name: str, prefix_min: int = _PREFIX_MIN
+) -> list[Entry]:
+    """Return one run, or all versions of one job with the newest last. Raises NodeError.
+
+    Owners choose the names, so a name never wins over another run's ID.
+    """
+    found: dict[RunID, Entry] = {}
+    for entry in entries:
+        if entry.is_called(name, prefix_min):
+            found.setdefault(entry.run_id, entry)
     if len(found) == 1:
-        return next(iter(found.values()))
+        return list(found.values())
+    named = (entry for entry in found.values() if _normalized(entry.name) == _normalized(name))
+    versions = sorted(filter(None, (entry.version for entry in named)), key=lambda each: each.turn)
+    if len(versions) == len(found) and len({version.job for version in versions}) == 1:
+        return [found[version.run] for version in versions]
     titles = ", ".join(entry.title for entry in found.values() or entries)
     if found:
         raise NodeError(f"{len(found)} runs are called {name!r}", f"use one's ID: {titles}")

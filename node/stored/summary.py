@@ -12,6 +12,7 @@ from murmura.node.stored.catalogue import Entry
 from murmura.node.stored.history.metrics_file import MetricsFile
 from murmura.node.stored.run import model_store
 from murmura.node.stored.run.disk import tree_bytes
+from murmura.node.stored.run.versions import Version
 from murmura.node.stored.runs import amendments_of, read_stored
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
@@ -29,6 +30,8 @@ def summarize(entry: Entry, status: Mapping[str, Any] | None = None) -> dict[str
         "running": status is not None and status["run"]["run_id"] == str(entry.run_id),
         "private": (entry.folder / "key").exists(),
         **dict.fromkeys(("step", "steps", "validation_loss", "answers")),
+        **dict.fromkeys(("data_tokens", "data_sha256")),
+        **_about(entry.version),
         "bytes": tree_bytes(entry.folder) + model_store.unshared_outside_bytes(entry.folder),
     }
     with suppress(NodeError, OSError):  # a damaged run must be listed, so that it can be removed
@@ -39,6 +42,17 @@ def summarize(entry: Entry, status: Mapping[str, Any] | None = None) -> dict[str
         row["step"] = section.get("step") or row["step"]
         row["state"] = "paused" if status["life"]["state"] == "paused" else "running"
     return row
+
+
+def _about(version: Version | None) -> dict[str, Any]:
+    if version is None:
+        return dict.fromkeys(("version", "created_unix_s", "data", "options"))
+    return {
+        "version": version.number,
+        "created_unix_s": version.created_unix_s,
+        "data": version.data,
+        "options": None if version.options is None else version.options_text,
+    }
 
 
 def stored_step(stored: StoredRun, run: RunSpec) -> int:
@@ -66,6 +80,8 @@ def _progress(stored: StoredRun, run: RunSpec) -> dict[str, Any]:
         "state": state if stored.history.diverged_at is None else "diverged",
         "step": step,
         "steps": newest.training.steps,
+        "data_tokens": newest.data.pass_size(newest.model.context)[1] or None,
+        "data_sha256": shared.sha256 if (shared := newest.data.shared_file) else None,
         "validation_loss": losses[-1] if losses else None,
         "answers": encode(scored.answers) if scored and is_finished else None,
     }

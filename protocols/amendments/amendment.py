@@ -14,6 +14,8 @@ from murmura.protocols.schema import Natural, Range, SchemaError, Size
 Digest = Annotated[bytes, Size(32, 32)]
 Peers = Annotated[tuple[PeerID, ...], Size(0, ALLOWED_MAX)]
 _SHA256: Final = re.compile("[0-9a-f]{64}")
+STATED_CONTEXT: Final = "context up to"
+"""In the summary of an amendment whose author has limited the context."""
 CONTINUE: Final = "continue: "
 """Starts the signed summary of an amendment that keeps the members' state.
 

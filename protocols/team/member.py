@@ -46,7 +46,7 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Founded:
-    """This node starts the team's next run."""
+    """This node starts the team's next run, or has started it."""
 
     now_s: float
     announcement: Signed
@@ -128,7 +128,7 @@ class Member:
             case Founded(_, signed):
                 self._signed = signed
                 self.newest = content_of(signed)
-                effects.append(Enter(signed))
+                effects.append(Enter(signed) if self.is_behind else Keep(signed))
         return [*effects, *self._ask(event.now_s)]
 
     def answer(self, peer: PeerID, question: Question) -> Reply:

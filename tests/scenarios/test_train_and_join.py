@@ -1,13 +1,14 @@
 """`murmura train` and `murmura join` on simulated machines."""
 
-import re
 import shutil
+import time
 from pathlib import Path
 from unittest import mock
 
 import pytest
 
 from murmura.node import exit_codes
+from murmura.node.commands.cli.lending import Offer
 from murmura.node.modes import MODES
 from murmura.node.stored.exports.destination import exported_run
 from testkit.world.kinds import KINDS, Run
@@ -175,25 +176,17 @@ def test_a_follower_skips_the_run_and_the_owner_learns_why(verb, lack):
     play(scenario)
 
 
-def test_changed_options_never_start_over_silently_and_the_advice_works():
+@pytest.mark.guard
+def test_a_join_that_is_killed_during_its_questions_asks_them_again():
     async def scenario(world):
-        owner = world.node("a")
-        owner.verb = "train"
-        data = Run(world, KINDS["collective"]).write_data(owner)
-
-        async def train(options):
-            owner.start(f"{data} --context 16 {options} --exit-when-done")
-            await world.until(lambda: not owner.is_running)
-            return owner.exit_code
-
-        assert await train("--tokens 256 --batch 4") == 0
-        assert await train("--tokens 256 --batch 2") == exit_codes.CONFIG
-        assert "amend" not in owner.daemon.stderr
-        assert await train("--tokens 1280 --batch 4") == exit_codes.CONFIG
-        await owner.output(re.search("`murmura (amend --steps 20.*?)`", owner.daemon.stderr)[1])
-        assert await train("--tokens 1280 --batch 4") == 0, owner.daemon
-        assert len(list(owner.state_dir.glob("runs/*"))) == 1
-        assert await train("--tokens 256 --batch 2 --start-over") == 0
-        assert len(list(Path().glob("*.safetensors"))) == 2
+        (owner,) = await Run(world, KINDS["gossip"]).start(a="")
+        friend = world.node("b")
+        friend.verb = "join"
+        ask = mock.patch.object(Offer, "settled", side_effect=lambda _: time.sleep(1e6)).start()
+        for attempt in 1, 2:
+            friend.start(await owner.invite())
+            await world.until(lambda attempt=attempt: ask.call_count == attempt, 60)
+            await friend.kill()
+        assert "no run to take part in" in (await friend.murmura("run")).stderr
 
     play(scenario)

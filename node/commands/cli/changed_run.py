@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import math
 import shlex
 from collections.abc import Iterator
 from contextlib import suppress
@@ -14,7 +13,6 @@ import click
 
 from murmura.node.commands.cli.render import start_table
 from murmura.node.errors import ConfigError, NodeError
-from murmura.node.machine.host.hints import IS_TRAIN
 from murmura.node.machine.host.paths import KEPT_RUN, Paths
 from murmura.node.modes import info_of
 from murmura.node.stored.amendments.store import Store
@@ -88,36 +86,6 @@ def run_file_to_use(file: Path, new: RunSpec, paths: Paths, *, start_over: bool)
     return file
 
 
-def run_file_for_options(file: Path, new: RunSpec, paths: Paths, *, start_over: bool) -> Path:
-    """Like `run_file_to_use`, for `murmura train`, whose options change many keys at once."""
-    is_known = new.run_id == last_run_of(paths) or Stored.of(paths, new.run_id)
-    if start_over or is_known or (old := next(_predecessors(file, new, paths), None)) is None:
-        return file
-    if (new.mode, new.model) != (old.run.mode, old.run.model) or new.data != old.run.data:
-        click.echo(shown_lines(f"This is a new run. It does not continue {old}."), err=True)
-        return file
-    steps = math.ceil(new.training.steps * new.training.batch / old.run.training.batch)
-    is_as_long = abs(steps - old.run.training.steps) <= 1
-    options = [] if is_as_long else [f"--steps {steps}"]
-    if new.optimizer.lr != old.run.optimizer.lr:
-        options.append(f"--lr {new.optimizer.lr:g}")
-    if old.run.amendment and not options:
-        click.echo(
-            "The amended run has this length and rate, and keeps its other settings.", err=True
-        )
-        return paths.kept_run(old.run.run_id)
-    advice = (
-        "the earlier command resumes it, and `murmura train DATA --start-over` starts a new run"
-    )
-    is_last = old.run.run_id == last_run_of(paths)
-    if options and is_last and old.run.security.owner_key and steps > old.step:
-        advice += (
-            f". To keep its weights and members, and change only the length and the rate:"
-            f" `murmura amend {' '.join(options)}`, then repeat this command"
-        )
-    raise ConfigError(f"these options differ from those of {old}", advice)
-
-
 def run_file_for_text(place: str, kept: Path, paths: Paths, *, start_over: bool) -> Path | None:
     """Return the stored run whose amended data this is, if any. Raises ConfigError if it has changed.
 
@@ -179,13 +147,7 @@ def _explain(what: str, old: Stored, paths: Paths, amend: str, edit: str) -> Non
         f"Warning: {what}",
         f"A new run starts at step 0, with a new invite. The old one is kept; {resume} resumes it.",
     ]
-    if IS_TRAIN.get():  # its user has never seen a run file
-        if run.model.directory:
-            command = f"murmura train DATA --model {run.run_id.short}"
-            lines.append(f"To tune its result further instead, use `{command}`.")
-    elif starts := whole_starts(
-        run.run_id, old.checkpoints, info_of(run.mode).checkpoint_parts(run)
-    ):
+    if starts := whole_starts(run.run_id, old.checkpoints, info_of(run.mode).checkpoint_parts(run)):
         lines.append(
             f"To continue from its weights with the same model, stop this node, {edit}. The length must"
             f" exceed {starts[0].step} steps.{start_table(encode(starts[0]))}"

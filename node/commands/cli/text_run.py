@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
 
 import click
@@ -13,7 +12,7 @@ from murmura.node.commands.cli.changed_run import (
 )
 from murmura.node.commands.cli.setting_options import READING, implying
 from murmura.node.commands.create.choices import Choices
-from murmura.node.commands.create.hub import hub_name, say_on_stderr
+from murmura.node.commands.create.hub import hub_name
 from murmura.node.commands.create.kept import kept_path, kept_run_file
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import EffectiveSettings, NodeConfig
@@ -23,7 +22,6 @@ from murmura.node.stored.run_file.reading import (
     written_data_key,
     written_pattern,
 )
-from murmura.protocols.notes import Say
 from murmura.protocols.run import RunSpec
 from murmura.swarm.hub.client import Meter
 
@@ -87,8 +85,6 @@ def on_generated_run(
     *,
     start_over: bool,
     meter: Meter | None,
-    say: Say = say_on_stderr,
-    compare: Callable[..., Path] = run_file_to_use,
 ) -> EffectiveSettings:
     """Select the run of this text and these choices, creating it the first time. Raises NodeError."""
     effective = without_reading_options(effective)
@@ -99,26 +95,22 @@ def on_generated_run(
     else:
         amended = run_file_for_text(text, kept, effective.paths, start_over=start_over)
     before = kept.read_bytes() if kept.exists() else b""
-    file = amended or kept_run_file(text, texts, choices=choices, meter=meter, say=say)
+    file = amended or kept_run_file(text, texts, choices=choices, meter=meter)
     effective = implying(effective, run=str(file))
     # Unless it was just replaced, it may be edited, or repeat a run that had its own file.
     if amended is None and before in (b"", file.read_bytes()):
         run = read_run_file(file, known=lambda _: True)
-        return unless_edited(effective, run, start_over=start_over, compare=compare)
+        return unless_edited(effective, run, start_over=start_over)
     return effective
 
 
 def unless_edited(
-    effective: EffectiveSettings,
-    run: RunSpec,
-    *,
-    start_over: bool,
-    compare: Callable[..., Path] = run_file_to_use,
+    effective: EffectiveSettings, run: RunSpec, *, start_over: bool
 ) -> EffectiveSettings:
     """Compare a run file with the run that has trained here. Raises NodeError."""
     config = effective.config
     given = Path(config.run).expanduser()
-    file = compare(given, run, effective.paths, start_over=start_over)
+    file = run_file_to_use(given, run, effective.paths, start_over=start_over)
     if file == given:
         return effective
     origin = effective.setting("run").origin

@@ -14,6 +14,7 @@ from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.hub import say_on_stderr
 from murmura.node.commands.create.kept_report import keep_report
 from murmura.node.machine.host.files import write_atomically
+from murmura.node.machine.host.hints import IS_TRAIN
 from murmura.node.machine.host.paths import make_private_dir
 from murmura.node.stored.amendments.keys import default_key
 from murmura.node.stored.run_file.reading import read_run_file
@@ -65,7 +66,7 @@ def kept_run_file(
         say(note)
 
     text = create_run_file(place, replace(choices, state_dir=str(folder.parent)), record, meter)
-    if kept.exists():
+    if kept.exists() and not IS_TRAIN.get():  # which describes the change itself
         what = "text or model has" if choices.model else "the text has"
         say_on_stderr(f"{what} changed since the last start; starting a new run")
     make_private_dir(folder)

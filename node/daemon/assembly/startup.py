@@ -5,15 +5,13 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from typing import Final
 
 from murmura.node.daemon.devices.division import Division, divide, needs_division
-from murmura.node.errors import BusyError, NodeError
-from murmura.node.machine.control.client import open_control
+from murmura.node.machine.control.state_lock import state_lock
 from murmura.node.machine.host.config import EffectiveSettings, NodeConfig
-from murmura.node.machine.host.files import exclusive, kept_from_cleaners, write_atomically
+from murmura.node.machine.host.files import kept_from_cleaners, write_atomically
 from murmura.node.machine.host.gpu_memory import gpu_memory_bytes
 from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.limits import raise_descriptor_limit
@@ -33,8 +31,6 @@ from murmura.node.stored.team.store import Team
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
-
-_ASK_S: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,7 +64,7 @@ def prepared(
         require_tensorboard()
     paths.prepare()
     with (
-        _state_lock(paths),
+        state_lock(paths),
         kept_from_cleaners(paths.state_dir, paths.runtime_dir),
         _undoing_failed_join(effective),
     ):
@@ -90,24 +86,6 @@ def prepared(
         finally:
             paths.socket.unlink(missing_ok=True)
             paths.socket_note.unlink(missing_ok=True)
-
-
-@contextmanager
-def _state_lock(paths: Paths) -> Iterator[None]:
-    """Raises BusyError, which names the run of the other daemon."""
-    with ExitStack() as stack:
-        try:
-            stack.enter_context(exclusive(paths.lock))
-        except BusyError as error:
-            raise BusyError(error.reason + _for_run(paths), error.hint) from error
-        yield
-
-
-def _for_run(paths: Paths) -> str:
-    with suppress(NodeError), open_control(paths) as client:
-        run = client.call("status", timeout_s=_ASK_S)["run"]
-        return f" for the run {run['name'] or run['run_id'][:8]}"
-    return ""
 
 
 @contextmanager

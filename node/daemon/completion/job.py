@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -11,6 +11,7 @@ from typing import Final
 
 import trio
 
+from murmura.node.daemon.completion.earlier_export import set_aside
 from murmura.node.daemon.completion.service import Completion
 from murmura.node.daemon.participation.crediting import ask_members
 from murmura.node.daemon.participation.participation import Participation
@@ -26,6 +27,7 @@ from murmura.node.stored.exports.destination import (
     exported_step,
     prepare_directory,
 )
+from murmura.node.stored.run.versions import Version
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.overfitting import Overfitting
@@ -51,8 +53,12 @@ class Job:
     exits: bool = False
     saves_better: bool = False
     """Export an earlier checkpoint if it is better than the final model beyond the noise."""
+    other_versions: Sequence[Version] = ()
+    """If `export` has the model of one of these, that is renamed once this run has finished."""
     on_done: Callable[[Participation, int | None], None] = lambda participation, step: None
     """Called when the run has finished and any export is complete, with such a checkpoint's step."""
+    on_moved: Callable[[Path], None] = lambda path: None
+    """Called with the new path of another version's model."""
     _is_done: bool = field(default=False, init=False)
     _failure: NodeError | None = field(default=None, init=False)
 
@@ -86,7 +92,7 @@ class Job:
             self.export = prepare_directory(self.export, run)
             self.is_directory = False
         if not (self.is_directory and self.export.is_dir()):
-            check_destination(self.export, run)
+            check_destination(self.export, run, [version.run for version in self.other_versions])
 
     def is_exported(self, run: RunSpec, folder: Path) -> bool:
         """Tell whether the run in this directory has finished, and its result is at `export`."""
@@ -180,6 +186,7 @@ class Job:
         self._failure = None
         step = None
         try:
+            await self._make_way(participation)
             if self.export is not None and self.saves_better:
                 step = await _export_better(participation, self.export)
             if self.export is not None and step is None:
@@ -190,6 +197,13 @@ class Job:
         else:
             self.on_done(participation, step)
         self._is_done = True
+
+    async def _make_way(self, participation: Participation) -> None:
+        if self.export is None or not self.other_versions:
+            return
+        move = partial(set_aside, self.export, participation.machine.paths, self.other_versions)
+        if moved := await trio.to_thread.run_sync(move):
+            self.on_moved(moved)
 
     async def _give_up_if_stuck(self, participation: Participation, completion: Completion) -> None:
         """Waiting for members is no error, however long it takes."""

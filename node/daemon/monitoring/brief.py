@@ -80,6 +80,9 @@ class Brief:
             lines.append("This node stays online until you press Ctrl-C.")
         self.screen.say(*map(complete_hints, lines))
 
+    def report_move(self, path: Path) -> None:
+        self.screen.say(f"The previous version is now in {_as_typed(path)}.")
+
     def result_lines(
         self, figures: Figures, overfitting: Overfitting, saved_step: int | None = None
     ) -> Iterator[str]:
@@ -204,7 +207,7 @@ def _protection(run: RunSpec) -> str:
     option = "--rehearse"
     if run.objective.has_reference:
         option = f"--learning-rate {run.optimizer.lr / 3:.1g}"
-    return f" If you need it, repeat this command with `{option} --start-over`."
+    return f" If you need it, repeat this command with `{option}`."
 
 
 def usage_lines(run: RunSpec, export: Path | None, *, is_online: bool = False) -> Iterator[str]:

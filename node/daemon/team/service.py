@@ -17,7 +17,9 @@ from murmura.node.errors import ConfigError
 from murmura.node.machine.host.identity import verify_signature
 from murmura.node.machine.host.logs import DISPLAY
 from murmura.node.stored.amendments.store import Store, inherit_access
+from murmura.node.stored.run.versions import read_version
 from murmura.node.stored.team.store import ADDRESSES_MAX, Entered, Queued, RunSettings, Team, Teams
+from murmura.node.stored.team.succession import succeeding_team
 from murmura.protocols.amendments.chain import BYTES_MAX, Chain, Signed
 from murmura.protocols.core import ContactsFound, Received, Send
 from murmura.protocols.errors import RemoteProtocolError
@@ -159,7 +161,9 @@ class TeamService:
         run = self._membership.spec
         if run is not None and not run.security.owner_key:
             return ()
-        known = map(check_address, self._addresses() if self._follows else ())
+        newest = self._core.newest
+        has_founded = newest is not None and newest.permit.founder == self._machine.peer_id
+        known = map(check_address, self._addresses() if self._follows or has_founded else ())
         return tuple(dict.fromkeys((*await self._host.peers(), *known)))
 
     def _addresses(self) -> tuple[str, ...]:
@@ -205,6 +209,8 @@ class TeamService:
 
     async def _watch_queue(self) -> None:
         await self._participation.joining.run_known.wait()
+        if self._team is None:
+            await self._announce_version()
         while True:
             head = self._read_queue()
             async with trio.open_nursery() as nursery:
@@ -213,6 +219,21 @@ class TeamService:
                 while self._read_queue() == head:  # noqa: ASYNC110 - a command writes the file
                     await trio.sleep(_LOOK_S)
                 nursery.cancel_scope.cancel()
+
+    async def _announce_version(self) -> None:
+        """If this run is the next version of a job, lead the members of the earlier ones here."""
+        machine = self._machine
+        version = read_version(self._membership.folder, self._membership.run_id)
+        if version is None or version.permit is None:
+            return
+        while not (addresses := machine.host.addresses()):  # noqa: ASYNC110 - polls
+            await trio.sleep(_LOOK_S)
+        team = succeeding_team(
+            machine.paths, self._membership, version.permit, addresses, machine.signer
+        )
+        if team is not None:
+            self._team = team
+            self._feed(Founded(trio.current_time(), team.newest))
 
     def _read_queue(self) -> Queued | None:
         """Return the next run that this node is to start."""

@@ -25,7 +25,13 @@ from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.amendments.text import stage_own_text
 from murmura.node.stored.amendments.weights import Daemon, Rewind, capture, capture_any
 from murmura.node.stored.run.membership import kept_addresses
-from murmura.protocols.amendments.amendment import CONTINUE, Access, Amendment, Phase
+from murmura.protocols.amendments.amendment import (
+    CONTINUE,
+    STATED_CONTEXT,
+    Access,
+    Amendment,
+    Phase,
+)
 from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.amendments.disks import Furthest
 from murmura.protocols.amendments.standing import Standing
@@ -88,6 +94,7 @@ class Drafter:
       standings: this node's, and those of the members that it can reach.
       permit: lets this node hold the run; see `protocols.amendments.hold`.
       furthest: what the members of a pipeline have stored.
+      check_fits: raises ConfigError if this machine lacks the memory for a run.
     """
 
     store: Store
@@ -99,6 +106,7 @@ class Drafter:
     standings: tuple[Standing, ...] = ()
     permit: bytes = b""
     furthest: Furthest | None = None
+    check_fits: Callable[[RunSpec], object] = lambda run: None
 
     def draft(self, request: Request) -> Amendment:
         access = self._access(request)
@@ -261,8 +269,9 @@ class Drafter:
 
     def _survey(self, run: RunSpec, request: Request) -> tuple[ExamplesSpec, int | None]:
         """Read the new data as the old was read. Returns it, and the context if not the original."""
+        from murmura.node.stored.amendments.context import limits_for
         from murmura.swarm.data.corpus.summary import summary_of
-        from murmura.swarm.data.corpus.survey import Limits, survey
+        from murmura.swarm.data.corpus.survey import survey
         from murmura.swarm.data.examples.report import Report
 
         if run.has_own_data:
@@ -275,14 +284,13 @@ class Drafter:
                 f"the data of this run, of the kind {run.data.kind!r}, cannot be replaced"
             )
         model = run.model.require(HuggingFaceSpec) if run.model.has_tokenizer else None
-        limit = request.context or run.model.context
         report = Report()
         old = run.data.require(ExamplesSpec)
         try:
             found = survey(
                 replace(old, pattern=request.data),
                 model,
-                Limits(conversation=limit, text=limit),
+                limits_for(self.chain, self.store.folder, request.context),
                 report,
                 held_out=old.held_out,
                 keep_split=True,
@@ -297,8 +305,21 @@ class Drafter:
             run.validates and not len(found.corpus.validation)
         ):
             raise ConfigError(f"{request.data} has too little data for training and validation")
+        if found.context > run.model.context and not request.context:
+            self._accept_context(run, found.context)
         is_original = found.context == self.chain.original.model.context
         return replace(found.data, pattern=""), None if is_original else found.context
+
+    def _accept_context(self, run: RunSpec, context: int) -> None:
+        growth = f"the context grows from {run.model.context:,} to {context:,} tokens"
+        try:
+            self.check_fits(
+                replace(run, model=replace(run.model.require(HuggingFaceSpec), context=context))
+            )
+        except ConfigError as error:
+            hint = f"to cut the longer rows instead, add --context {run.model.context}"
+            raise ConfigError(f"{growth}, and {error.reason}", hint) from error
+        self.say(f"To keep every row whole, {growth}. Members then need more memory.")
 
     def _changes(self, amendment: Amendment, request: Request) -> Iterator[str]:
         run = self.chain.run
@@ -315,7 +336,7 @@ class Drafter:
             if phase.data is not None and phase.data != run.data:
                 yield f"new data with {phase.data.training_tokens:,} tokens"
             if request.context:
-                yield f"context up to {request.context}"
+                yield f"{STATED_CONTEXT} {request.context}"
         if amendment.owner != self.chain.owner:
             yield f"new owner {amendment.owner.short}"
         old, new = self.chain.access, amendment.access

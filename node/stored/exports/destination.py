@@ -7,6 +7,7 @@ import itertools
 import json
 import re
 import tempfile
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -66,12 +67,13 @@ def file_stem(run_name: str) -> str:
     return "".join(c if c.isalnum() or c in "-_" else "-" for c in run_name).strip("-") or "model"
 
 
-def default_destination(run: RunSpec) -> Path:
-    """Return this run's export in the working directory, or else an unused name there."""
+def default_destination(run: RunSpec, versions: Collection[RunID] = ()) -> Path:
+    """Return the export of this run or its other versions in the working directory, or an unused name."""
     stem = file_stem(run.name) + ("-tuned" if run.model.directory else "")
     suffix = "" if run.model.directory else ".safetensors"
     names = (f"{stem}-{n}{suffix}" if n > 1 else stem + suffix for n in itertools.count(1))
-    return next(p for p in map(Path, names) if not p.exists() or exported_run(p) == run.run_id)
+    ours = {run.run_id, *versions}
+    return next(p for p in map(Path, names) if not p.exists() or exported_run(p) in ours)
 
 
 def prepare_directory(path: Path, run: RunSpec) -> Path:
@@ -89,8 +91,12 @@ def prepare_directory(path: Path, run: RunSpec) -> Path:
     return path / MODEL_FILE
 
 
-def check_destination(path: Path, run: RunSpec | None) -> None:
-    """Raise NodeError unless an unattended export can write here without replacing anything else."""
+def check_destination(path: Path, run: RunSpec | None, versions: Collection[RunID] = ()) -> None:
+    """Raise NodeError unless an unattended export can write here without replacing anything else.
+
+    Args:
+      versions: the runs whose export will be moved out of the way.
+    """
     if not path.parent.is_dir():
         raise ConfigError(
             f"the directory {path.parent} does not exist", "create it, or choose another path"
@@ -105,7 +111,7 @@ def check_destination(path: Path, run: RunSpec | None) -> None:
         raise ConfigError(f"{path} exists, and is not an export of this run", _ANOTHER)
     if run is None:
         return
-    if owner not in (None, run.run_id):
+    if owner not in (None, run.run_id, *versions):
         raise ConfigError(f"{path} has the model of another run", _ANOTHER)
     if is_gguf(path) and not (run.model.directory and run.traits.has(Feature.SHARED_MODEL)):
         raise ConfigError("this run's result has no GGUF form", "choose a path without .gguf")

@@ -31,6 +31,11 @@ _BASE_FROM_PEERS: Final = (
 )
 
 
+def credits_file(export: Path) -> Path:
+    """Return the place of the contributions for an export that is one file."""
+    return export.with_name(f"{export.name}.contributions.json")
+
+
 def write_credits(
     path: Path, run: RunSpec, step: int, entries: tuple[Entry, ...], answers: Answers | None = None
 ) -> list[str]:
@@ -41,7 +46,7 @@ def write_credits(
     facts |= summarize(entries, unit_of(run))
     if answers is not None:
         facts["answers"] = encode(answers)
-    side_file = path.with_name(f"{path.name}.contributions.json")
+    side_file = credits_file(path)
     try:
         if path.is_dir():
             facts |= model_kind(run.model).provenance()

@@ -35,6 +35,8 @@ RESTARTED: Final = "_MURMURA_RESTARTED"
 """In the environment of a daemon that has restarted itself: the id of the run to resume."""
 NAMED: Final = "named run"
 """The origin of the settings that resume a run by its name."""
+UNCONFIRMED: Final = "unconfirmed"
+"""In the directory of a run that `murmura join` has looked at, until its user agrees to take part."""
 _SELECTION: Final = "selection-1.msgpack"
 """In a run's directory: its `LastRun`, once another run has followed. The number is a version."""
 
@@ -64,6 +66,8 @@ def keep_last_run(config: NodeConfig, paths: Paths, run: RunID) -> None:
     last = dataclasses.replace(
         last, data=_data(config), data_folders=tuple(map(_absolute, config.data_folders))
     )
+    with suppress(OSError):
+        (paths.run_dir(run) / UNCONFIRMED).unlink()
     try:
         before = _read(paths.last_run)
         if before and before.run != last.run and paths.run_dir(RunID(before.run)).is_dir():
@@ -140,6 +144,12 @@ def was_started_from(paths: Paths, file: Path) -> bool:
     return last is not None and last.file == _absolute(str(file))
 
 
+def was_generated(paths: Paths, run: RunID) -> bool:
+    """Tell whether `murmura train` or `murmura run TEXT` has written a run's file."""
+    last = _selection(paths, run)
+    return last is not None and Path(last.file).parent.name == paths.generated_runs.name
+
+
 def _with_selection(effective: EffectiveSettings, last: LastRun, origin: str) -> EffectiveSettings:
     config = effective.config
     kept = effective.paths.kept_run(RunID(last.run))
@@ -194,7 +204,7 @@ def _newest(paths: Paths) -> LastRun | None:
 def _inferred(paths: Paths, run: RunID) -> LastRun | None:
     """Rebuild the record of a run that an earlier release has stored."""
     folder = paths.run_dir(run)
-    if not paths.kept_run(run).exists():
+    if not paths.kept_run(run).exists() or (folder / UNCONFIRMED).exists():
         return None
     known = tuple(kept_addresses(folder))[:ADDRESSES_MAX]
     if not known:  # no peer can have sent it

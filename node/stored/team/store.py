@@ -92,6 +92,7 @@ class Teams:
 
     def __init__(self, paths: Paths) -> None:
         self.folder = paths.state_dir / "teams"
+        self._paths = paths
 
     def of_run(self, run: RunID) -> Team | None:
         """Return the team of a run, once that team has had a second one."""
@@ -133,7 +134,10 @@ class Teams:
         team = self.of_run(run)
         if team is None:
             return bool(self.queued((run,)))
-        return team.entered is None or content_of(team.entered.announcement).run == run
+        if team.entered is not None:
+            return content_of(team.entered.announcement).run == run
+        newest = content_of(team.newest).run
+        return run == newest or not self._paths.kept_run(newest).exists()
 
     def forget(self, run: RunID) -> None:
         """Delete what concerns a removed run. With the last one that it entered, a node leaves the team."""

@@ -12,7 +12,7 @@ from typing import IO, Final, cast
 
 from murmura.protocols.run import ExamplesSpec, RunSpec
 from murmura.swarm.data.chat.render import UnsupportedError
-from murmura.swarm.data.corpus.encoding import Encoder
+from murmura.swarm.data.corpus.encoding import Encoder, TokenEncoder
 from murmura.swarm.data.corpus.origins import Origins
 from murmura.swarm.data.corpus.source import run_records
 from murmura.swarm.data.corpus.split import Corpus, split_store
@@ -46,6 +46,17 @@ def open_examples(
             "the run has no validation data: raise data.held_out, or set training.evaluate_every = 0"
         )
     return corpus
+
+
+def longest_cached_conversation(run: RunSpec, kept_in: Path) -> int:
+    """Return its uncut length, or 0 if the run's tokens are not stored. Raises OSError."""
+    data = run.data.require(ExamplesSpec)
+    cache = kept_in / _cache_name(run, data)
+    if not keep_if_intact(cache, data.tokens_sha256):
+        return 0
+    with cache.open("rb") as file:
+        entries = (e for e in Store(file, TokenEncoder.typecode).entries() if not e.is_text)
+        return max((max(entry.length, entry.rejected_length) for entry in entries), default=0)
 
 
 def _cache_name(run: RunSpec, data: ExamplesSpec) -> str:

@@ -29,6 +29,6 @@ def test_a_skill_is_judged_by_its_held_out_rows_and_noise_gets_no_advice():
 
 
 def test_advice_suits_the_command_that_was_typed():
-    assert "`--rehearse --start-over`" in closing(lost=9)[-1]
-    assert "`--learning-rate 0.001 --start-over`" in closing(lost=9, rehearsal=True)[-1]
+    assert "`--rehearse`" in closing(lost=9)[-1]
+    assert "`--learning-rate 0.001`" in closing(lost=9, rehearsal=True)[-1]
     assert closing(lost=9, invites=False)[-1] == "Tuning has cost general knowledge."

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Literal
 
@@ -25,13 +26,15 @@ from murmura.node.errors import ConfigError, ControlError, NotRunningError, Perm
 from murmura.node.machine.control.client import open_control
 from murmura.node.machine.host.files import exclusive
 from murmura.node.machine.host.hints import complete_hints
-from murmura.node.machine.host.identity import Identity, verify_signature
+from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.paths import Paths
 from murmura.node.modes import info_of
 from murmura.node.stored.amendments.drafting import Drafter, NewLength, Request
 from murmura.node.stored.amendments.keys import find_key
+from murmura.node.stored.amendments.signing import amended_chain
 from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.amendments.weights import Daemon, Rewind
+from murmura.node.stored.forecast.memory import check_fits
 from murmura.node.stored.members import known_members
 from murmura.node.stored.run.last_run import addressed_run
 from murmura.node.stored.run_file.file_places import with_model_folder
@@ -39,14 +42,13 @@ from murmura.node.stored.run_file.reading import read_run_file
 from murmura.node.stored.status_view.sections import section_of
 from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.amendments.amendment import CONTINUE
-from murmura.protocols.amendments.chain import Chain, Signed
+from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.amendments.disks import Furthest
 from murmura.protocols.amendments.hold import permit_statement
 from murmura.protocols.amendments.standing import Standing, Survey
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import SchemaError, decode
+from murmura.protocols.schema import decode
 from murmura.protocols.shown import shown
 
 _SILENCE_S: Final = 60.0
@@ -98,7 +100,7 @@ class _Rewind(click.ParamType[Rewind]):
     "--context",
     type=click.IntRange(8, 1 << 20),
     metavar="N",
-    help="With --data: new maximum sequence length.",
+    help="With --data: new maximum sequence length. [default: fits the longest conversation]",
 )
 @click.option(
     "--rewind", type=_Rewind(), metavar="STEP|best", help="Continue from an earlier checkpoint."
@@ -180,6 +182,7 @@ def command(
                 say=_say,
                 standings=_standings(chain, daemon, given),
                 furthest=_furthest(chain, daemon, given),
+                check_fits=partial(check_fits, config=node.settings().config),
                 permit=signer.sign(permit_statement(chain, me)),
             )
             chain = _amend(drafter, _request(given, chain, daemon), signer)
@@ -296,13 +299,7 @@ def _ask(daemon: Daemon, method: str) -> Any:
 
 
 def _amend(drafter: Drafter, request: Request, key: Identity) -> Chain:
-    try:
-        amendment = drafter.draft(request)
-        if drafter.store.newest().rank != drafter.chain.rank:
-            raise ConfigError("another amendment has just arrived", "`murmura amend` shows it")
-        chain = drafter.chain.extended(Signed.of(amendment, key), verify_signature)
-    except (SchemaError, RemoteProtocolError) as error:
-        raise ConfigError(f"this amendment is not possible: {error}") from error
+    chain = amended_chain(drafter, request, key)
     effects = info_of(chain.run.mode).access_effects
     removed = list(effects(drafter.store.folder, drafter.chain.access, chain.access))
     drafter.store.keep(chain)
@@ -313,7 +310,7 @@ def _amend(drafter: Drafter, request: Request, key: Identity) -> Chain:
     else:
         drafter.daemon("amended")
         _say("Keep this node online until another member has applied the amendment.")
-    if amendment.summary.startswith(CONTINUE):
+    if chain.entries[-1].amendment.summary.startswith(CONTINUE):
         _say("Members keep their state, and training continues from the furthest one.")
     if request.data and not (drafter.store.folder / "key").exists():
         _say(

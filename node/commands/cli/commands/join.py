@@ -28,10 +28,12 @@ from murmura.node.daemon.completion.job import Job
 from murmura.node.daemon.monitoring.brief import Brief
 from murmura.node.daemon.monitoring.terminal import is_log_wanted
 from murmura.node.machine.host.config import EffectiveSettings
+from murmura.node.machine.host.files import write_atomically
+from murmura.node.machine.host.paths import make_private_dir
 from murmura.node.machine.host.screen import Screen
 from murmura.node.machine.lifecycle.hub_limits import startup_meter
 from murmura.node.stored.run.last_flags import restored_flags
-from murmura.node.stored.run.last_run import with_last_start
+from murmura.node.stored.run.last_run import UNCONFIRMED, with_last_start
 from murmura.node.stored.run.membership import read_invite
 from murmura.node.stored.team.entering import with_team_run
 from murmura.protocols.invite import PREFIX, is_invite
@@ -141,20 +143,29 @@ def _agreed(
     if choice.spec is None:  # this node may have entered the team at a later run
         later = choice_of(with_team_run(effective, is_restart=True), None)
         choice = later if later and later.spec else choice
-    if choice.spec is not None:
+    folder = effective.paths.run_dir(choice.run_id)
+    unconfirmed = folder / UNCONFIRMED
+    if choice.spec is not None and not unconfirmed.exists():
         effective = with_last_start(effective, choice.run_id)
         flags = restored_flags(effective)
         screen.say(shown(f"Resuming the run {choice.title}{flags and f', with {flags}'}."))
         return effective, bool(offer.service)
-    folder = effective.paths.run_dir(choice.run_id)
-    is_new = not folder.exists()
+    is_new = not folder.exists() or unconfirmed.exists()
     try:
+        if is_new:  # a signal may end the process during the questions
+            make_private_dir(effective.paths.state_dir)
+            make_private_dir(folder)
+            write_atomically(unconfirmed, b"")
         with screen.busy("Asking the members about the run"):
             run = Launcher.current().preview(effective, screen)
         describe = lending.checked_costs if run.run_id == choice.run_id else lending.later_costs
         screen.say(*describe(run, effective, folder))
-        return offer.settled(effective)
+        settled = offer.settled(effective)
     except BaseException:
         if is_new:  # otherwise `murmura run` would resume a run that was never joined
             shutil.rmtree(folder, ignore_errors=True)
         raise
+    unconfirmed.unlink(missing_ok=True)
+    if is_new and run.run_id != choice.run_id:
+        shutil.rmtree(folder, ignore_errors=True)
+    return settled

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Any
@@ -13,7 +15,7 @@ from murmura.node.commands.cli.options import json_option, node_options, print_j
 from murmura.node.errors import BusyError, NodeError, file_error
 from murmura.node.machine.control.client import running_status
 from murmura.node.machine.host.paths import Paths
-from murmura.node.stored.catalogue import Entry, catalogue, find_run
+from murmura.node.stored.catalogue import Entry, catalogue, versions_called
 from murmura.node.stored.pruning import Surplus, needs_older_checkpoints, surplus_of
 from murmura.node.stored.removal import check_unshared, delete_path, losses, remove, reserved
 from murmura.node.stored.run.last_run import last_run_of
@@ -46,10 +48,7 @@ def command(*, as_json: bool, node: ChosenNode) -> None:
     elif not rows:
         print_note("no runs here; `murmura run PATH` starts one")
     else:
-        lines = [("  NAME", "ID", "MODE", "STATE", "STEP", "RESULT", "SIZE"), *map(_cells, rows)]
-        widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-        for line in lines:
-            click.echo("  ".join(map(str.ljust, line, widths)).rstrip())
+        click.echo("\n".join(_table(rows)))
 
 
 @command.command("rm", short_help="Delete all that this machine stores of a run.")
@@ -63,7 +62,8 @@ def remove_command(
 ) -> None:
     """Permanently delete all that this machine stores of each RUN, after listing it.
 
-    Your own data, models and exports stay, and so does whatever another run uses.
+    A name means all its versions, and NAME@N one of them. Your own data, models and exports stay,
+    and so does whatever another run uses.
     """
     paths = node.paths()
     entries = _named(paths, names)
@@ -122,9 +122,31 @@ def prune_command(
     _report(sizes, dry_run=dry_run, as_json=as_json)
 
 
-def _cells(row: Mapping[str, Any]) -> tuple[str, ...]:
+def _table(rows: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    """Versions that share a name get their number, and a line that tells them apart."""
+    names = Counter(row["name"] for row in rows)
+    versions = [row for row in rows if row["version"] and names[row["name"]] > 1]
+    header = ("  NAME", "ID", "MODE", "STATE", "STEP", "RESULT", "SIZE")
+    lines = [header, *(_cells(row, is_numbered=row in versions) for row in rows)]
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    for row, line in zip((None, *rows), lines, strict=True):
+        yield "  ".join(map(str.ljust, line, widths)).rstrip()
+        if row is not None and row in versions:
+            yield f"    {_origin(row)}"
+
+
+def _origin(row: Mapping[str, Any]) -> str:
+    date = time.strftime("%Y-%m-%d %H:%M", time.localtime(row["created_unix_s"]))
+    data = shown(row["data"])
+    if row["data_tokens"] and row["data_sha256"]:
+        data += f" ({row['data_tokens']:,} tokens, hash {row['data_sha256'][:6]})"
+    return f"{date}  {data}  {shown(row['options'] or '')}".rstrip()
+
+
+def _cells(row: Mapping[str, Any], *, is_numbered: bool = False) -> tuple[str, ...]:
+    number = f"@{row['version']}" if is_numbered else ""
     return (
-        f"{'*' if row['last'] else ' '} {shown(row['name'] or '-')}",
+        f"{'*' if row['last'] else ' '} {shown(row['name'] or '-')}{number}",
         row["run_id"][:8],
         row["mode"] or "-",
         row["state"],
@@ -148,7 +170,8 @@ def _result(row: Mapping[str, Any]) -> str:
 
 
 def _named(paths: Paths, names: Sequence[str]) -> list[Entry]:
-    found = (find_run(paths, name) for name in names)
+    entries = catalogue(paths)
+    found = (entry for name in names for entry in versions_called(entries, name))
     return list({entry.run_id: entry for entry in found}.values())
 
 

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
-from murmura.node.commands.cli.changed_run import Stored, run_file_for_options
+from murmura.node.commands.cli.changed_run import Stored
 from murmura.node.commands.cli.commands import new
 from murmura.node.commands.cli.commands.run import Launcher, selected_run
 from murmura.node.commands.cli.grouped import GroupedCommand, GroupedOption
+from murmura.node.commands.cli.next_version import Command, Decision, decide
 from murmura.node.commands.cli.options import confirming
 from murmura.node.commands.cli.setting_options import (
     END,
@@ -23,20 +25,24 @@ from murmura.node.commands.cli.setting_options import (
     stay_option,
     typed_options,
 )
-from murmura.node.commands.cli.text_run import on_generated_run, without_reading_options
+from murmura.node.commands.cli.text_run import without_reading_options
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.conflicts import ConflictError
 from murmura.node.commands.create.digest import digest
 from murmura.node.commands.create.hub import hub_name
+from murmura.node.commands.create.kept import kept_path, kept_run_file
 from murmura.node.commands.create.kept_report import kept_report
 from murmura.node.daemon.completion.job import Job
 from murmura.node.daemon.monitoring.brief import Brief, usage_lines
 from murmura.node.daemon.monitoring.terminal import is_log_wanted
+from murmura.node.machine.control.state_lock import state_lock
 from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.machine.host.hints import IS_TRAIN, complete_hints
+from murmura.node.machine.host.paths import Paths
 from murmura.node.machine.host.screen import Screen
 from murmura.node.machine.lifecycle.hub_limits import startup_meter
 from murmura.node.stored.exports.destination import default_destination
+from murmura.node.stored.run.versions import other_versions
 from murmura.node.stored.team.entering import is_team_run
 from murmura.protocols.invite import is_invite
 from murmura.protocols.notes import Level, Note
@@ -87,7 +93,7 @@ _SUMMARY: Final = {
     cls=GroupedOption,
     heading=RESTARTS,
     is_flag=True,
-    help="If the data or the options have changed, start a new run instead of amending the old one.",
+    help="After a change, do not extend the earlier run, and do not bring its members along.",
 )
 @config_option
 def command(
@@ -106,7 +112,8 @@ def command(
     learns to imitate it. The other options are chosen for the data and the machine.
 
     The run is private, and others join it with the command that is printed. Ctrl-C saves the
-    progress, and the same command resumes.
+    progress, and the same command resumes. After a change of DATA or of the options, it trains
+    the next version of the model, and keeps the earlier ones.
     """
     if flags.pop("join") or any(map(is_invite, (*places, flags["model"]))):
         raise click.UsageError("to take part in another's run, use `murmura join INVITE`")
@@ -122,19 +129,30 @@ def command(
     screen = Screen(may_redraw=not is_log_wanted(effective))
     launcher = Launcher.current()
     report: list[Note] = []
+    decision = None
     if not (is_restart := launcher.is_restart(effective)):
         Job.as_typed(output, exits=True).check(effective.config, None)
         place = hub_name(place, "dataset")
-        effective, report = _prepared(effective, place, choices, screen, start_over=start_over)
+        run_file = kept_path(place, effective.paths.generated_runs, choices=choices)
+        typed = Command(
+            place=place, options=_as_flags(choices), run_file=run_file, start_over=start_over
+        )
+        decision, report = _planned(effective, typed, choices, screen)
+        effective = _on_version(effective, typed, decision)
     effective, run = selected_run(effective, is_restart=is_restart)
     assert run is not None
     if not effective.paths.kept_run(run.run_id).exists():
         effective = defaulting(effective, private=True)
-    job = Job.as_typed(output or str(default_destination(run)), exits=not stay, saves_better=True)
+    is_decided = decision is not None and decision.version.run == run.run_id
+    others = decision.others if decision and is_decided else other_versions(effective.paths, run)
+    output = output or str(default_destination(run, [version.run for version in others]))
+    job = Job.as_typed(output, exits=not stay, saves_better=True)
+    job.other_versions = others
     if is_team_run(effective):
         job.keep_earlier_export(run)
     job.check(effective.config, run)
-    if not is_restart:
+    if decision:
+        _carry_out(decision, effective.paths, screen)
         stored = None if effective.config.new_swarm else Stored.of(effective.paths, run.run_id)
         if stored and not stay and job.is_exported(stored.run, effective.paths.run_dir(run.run_id)):
             screen.say(f"The run {shown(run.name)} has finished already.")
@@ -151,6 +169,7 @@ def command(
         details=report,
     )
     job.on_done = brief.conclude
+    job.on_moved = brief.report_move
     launcher.launch(effective, new_epoch=False, job=job, brief=brief)
 
 
@@ -165,10 +184,41 @@ def _only_place(places: tuple[str, ...]) -> str:
     return place
 
 
-def _prepared(
-    effective: EffectiveSettings, place: str, choices: Choices, screen: Screen, *, start_over: bool
-) -> tuple[EffectiveSettings, list[Note]]:
-    """Return the settings for the run, and its report. Raises NodeError."""
+def _as_flags(choices: Choices) -> dict[str, str]:
+    """Return `Version.options`."""
+    flags = {}
+    for key, value in choices.stated.items():
+        option = _CHOICES[key]
+        names = option.secondary_opts if value is False and option.secondary_opts else option.opts
+        values = value if isinstance(value, tuple) else (value,)
+        words = (f"{v:.12g}" if isinstance(v, float) else shown(str(v)) for v in values)
+        flags[names[-1]] = "" if isinstance(value, bool) else ",".join(words)
+    return flags
+
+
+def _on_version(
+    effective: EffectiveSettings, typed: Command, decision: Decision
+) -> EffectiveSettings:
+    """An amended run has another ID than the plan for the command, and stores no path."""
+    planned = typed.planned_run()
+    if planned.run_id == decision.version.run:
+        return implying(effective, run=str(typed.run_file))
+    stored = effective.paths.kept_run(decision.version.run)
+    return implying(effective, run=str(stored), data=planned.data.pattern)
+
+
+def _carry_out(decision: Decision, paths: Paths, screen: Screen) -> None:
+    if not decision.is_stored(paths):
+        with state_lock(paths):
+            decision.store(paths)
+    if decision.notice:
+        screen.say(shown(decision.notice))
+
+
+def _planned(
+    effective: EffectiveSettings, typed: Command, choices: Choices, screen: Screen
+) -> tuple[Decision, list[Note]]:
+    """Return which run the command means, and the report of its plan. Raises NodeError."""
     report: list[Note] = []
 
     def note(line: Note) -> None:
@@ -182,15 +232,11 @@ def _prepared(
     )
     try:
         with startup_meter(effective.config, effective.paths.state_dir) as meter, busy:
-            effective = on_generated_run(
-                effective,
-                place,
-                choices,
-                start_over=start_over,
-                meter=meter,
-                say=note,
-                compare=run_file_for_options,
+            folder = typed.run_file.parent
+            plan = partial(
+                kept_run_file, typed.place, folder, choices=choices, meter=meter, say=note
             )
+            decision = decide(typed, effective.paths, plan)
     except ConflictError as error:
         raise click.UsageError(error.reason) from error
-    return effective, report or kept_report(Path(effective.config.run))
+    return decision, report or kept_report(typed.run_file)

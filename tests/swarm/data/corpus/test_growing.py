@@ -63,3 +63,21 @@ def test_a_run_without_the_key_keeps_its_id_and_its_sampling(tmp_path):
     assert b"\xa5split" not in run.canonical_bytes()
     write_document(data / "a.txt", range(100))
     assert amended(run, data, tmp_path).data.split is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("was_cut", [False, True])
+def test_the_context_grows_for_a_longer_row_unless_it_has_cut_rows_before(tmp_path, was_cut):
+    data = tmp_path / "faq.jsonl"
+    model = make_folder(tmp_path / "model")
+    rows = [{"question": f"Door {n}?", "answer": "It is open."} for n in range(6)]
+    write_rows(data, rows)
+    run = new(data, model)
+    if was_cut:
+        run = new(data, model, context=run.model.context - 2)
+    run = replace(run, security=SecuritySpec(owner_key=str(OWNER)))
+    splits(run, data, tmp_path)
+    write_rows(data, [*rows, {"question": "Door 7?", "answer": "It is open. Go in."}])
+    whole = new(data, model).model.context
+    assert whole > run.model.context
+    assert amended(run, data, tmp_path).model.context == (run.model.context if was_cut else whole)

@@ -1,0 +1,168 @@
+"""A changed `murmura train` is the next version of its job."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from murmura.node import exit_codes
+from murmura.node.stored.exports.destination import exported_run, exported_step
+from testkit.world.exports import model_hash
+from testkit.world.kinds import KINDS, Run
+from testkit.world.world import play
+
+pytestmark = pytest.mark.slow
+
+SHORT = "--tokens 256 --batch 4"
+OUTPUT = Path("notes.safetensors")
+
+
+class Job:
+    def __init__(self, world):
+        self.world = world
+        self.owner = world.node("a")
+        self.owner.verb = "train"
+        self.data = self.owner.files / "notes.txt"
+        self.write(7)
+
+    def write(self, factor):
+        self.data.write_text("".join(f"Shelf {n} has {factor * n} tubes.\n" for n in range(400)))
+
+    def start(self, options):
+        self.owner.start(f"{self.data} --context 16 {options} --exit-when-done")
+        self.first_process = self.owner.daemon
+
+    async def finish(self, code=0):
+        await self.world.until(lambda: not self.owner.is_running)
+        assert self.owner.exit_code == code, self.owner.daemon
+        assert not self.world.errors
+        processes = dict.fromkeys((self.first_process, self.owner.daemon))  # it may have restarted
+        return "".join(process.stdout + process.stderr for process in processes)
+
+    async def train(self, options=SHORT, code=0):
+        self.start(options)
+        return await self.finish(code)
+
+    async def runs(self):
+        return json.loads(await self.owner.output("runs --json"))["runs"]
+
+    async def meant_by(self, name):
+        await self.owner.output(f"export {name} meant.safetensors --force")
+        return exported_run(Path("meant.safetensors"))
+
+
+@pytest.mark.guard
+def test_the_name_and_the_output_mean_the_newest_finished_version():
+    async def scenario(world):
+        job = Job(world)
+        await job.train()
+        first, weights = exported_run(OUTPUT), OUTPUT.read_bytes()
+        job.write(8)
+        job.start("--tokens 256 --batch 2 --members 2")
+        await world.until(lambda: job.owner.run)
+        await job.owner.stop()
+        changes = "with changed data, --batch-size 2 instead of 4, --members 2."
+        assert f"Version 2 of notes starts from the beginning, {changes}" in job.owner.daemon.stdout
+        assert await job.meant_by("notes") == exported_run(OUTPUT) == first
+
+        assert "is now in notes-v1.safetensors" in await job.train()
+        assert Path("notes-v1.safetensors").read_bytes() == weights
+        assert await job.meant_by("notes") == exported_run(OUTPUT) != first
+        assert await job.meant_by("notes@1") == first
+        assert "has finished already" in await job.train()
+        table = await job.owner.output("runs")
+        assert "* notes@3" in table
+        assert "--batch-size 2 --members 2" in table
+
+        job.write(7)
+        assert "those of version 1" in await job.train()
+        assert await job.meant_by("notes") == exported_run(OUTPUT) == first
+        await job.owner.output("runs rm notes@2 --yes")
+        assert [row["version"] for row in await job.runs()] == [1, 3]
+        await job.owner.output("runs rm notes --yes")
+        assert not await job.runs()
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("has_record", [True, False])
+def test_a_run_that_is_merely_longer_continues(has_record):
+    async def scenario(world):
+        job = Job(world)
+        longer = "--tokens 1280 --batch 4 --lr 0.01"
+        await job.train(f"{SHORT} --lr 0.01")
+        if not has_record:  # as from an earlier release
+            next(job.owner.state_dir.glob("runs/*/version.msgpack")).unlink()
+        job.start(longer)
+        await world.until(lambda: job.owner.run or not job.owner.is_running)
+        run = job.owner.run
+        said = await job.finish()
+        assert "20 steps instead of 4" in said
+        assert "has reached step 4" in said
+        assert exported_step(OUTPUT, run) == 20
+        assert "has finished already" in await job.train(longer)
+        assert "since been extended" in await job.train(f"{SHORT} --lr 0.01", exit_codes.CONFIG)
+        assert len(await job.runs()) == 1
+
+    play(scenario)
+
+
+def test_a_run_with_amended_data_resumes():
+    async def scenario(world):
+        job = Job(world)
+        await job.train()
+        next(job.owner.state_dir.glob("runs/*/version.msgpack")).unlink()
+        job.write(8)
+        await job.owner.output(f"amend --data {job.data} --steps +3")
+        assert "Resuming" in await job.train()
+        assert [row["step"] for row in await job.runs()] == [7]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("is_split", [False, True])
+def test_a_follower_comes_along_on_the_first_invite(is_split):
+    async def scenario(world):
+        job = Job(world)
+        options = f"{SHORT} --members 2 -o result"
+        if is_split:
+            await Run(world, KINDS["pipeline, all weights"]).write(job.owner)
+            options += f" --model {job.owner.files}/first-base --stages 2 --all-weights"
+        job.start(options)
+        friend = world.node("b")
+        friend.verb = "join"
+        friend.start(f"{await job.owner.invite()} --follow")
+        await job.finish()
+        first = model_hash(Path("result"))
+        job.write(8)
+        assert "Earlier invites lead to it" in await job.train(options)
+        assert friend.run.run_id == exported_run(Path("result"))
+        await job.owner.output("export notes@1 again")
+        assert model_hash(Path("again")) == first != model_hash(Path("result"))
+        await job.owner.output("runs rm notes@1 --yes")
+        job.write(9)
+        await job.train(options)
+        assert friend.run.run_id == exported_run(Path("result"))
+
+    play(scenario)
+
+
+@pytest.mark.guard
+@pytest.mark.parametrize("obstacle", ["ban", "start over", "public"])
+def test_the_next_version_stays_closed_to(obstacle):
+    async def scenario(world):
+        job = Job(world)
+        options = f"{SHORT} --members 2"
+        job.start(options + " --no-private --share-text" * (obstacle == "public"))
+        friend = world.node("b")
+        friend.verb = "join"
+        friend.start(f"{await job.owner.invite()} --follow")
+        await job.finish()
+        if obstacle == "ban":
+            await job.owner.output(f"amend --ban {friend.peer_id}")
+        job.write(8)
+        job.start(options + " --start-over" * (obstacle == "start over"))
+        assert not await world.within(40, lambda: any(friend.state_dir.glob("teams/*")))
+        assert job.owner.is_running
+
+    play(scenario)
