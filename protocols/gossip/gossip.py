@@ -260,6 +260,13 @@ class Gossip:
         return self.status if self._has_snapshot and self._joiner is None else None
 
     @property
+    def settled_base(self) -> tuple[int, int, int] | None:
+        """Names the last snapshot plus later averages. None while a job changes it, and at the end."""
+        if self.finished or self._awaited not in (None, Trained):
+            return None
+        return self._epoch, self._sequence, self._averages
+
+    @property
     def finished(self) -> bool:
         """Whether all batches are trained."""
         return self._steps is not None and self._trained >= self._steps

@@ -13,6 +13,7 @@ import random
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Final, assert_never
 
 import trio
@@ -447,14 +448,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             return ModelOffer(nothing.epoch, 0, layout, nothing.trained, 0, b"", b"")
         version = status.epoch, status.sequence
         if self._offered is None or self._offered_of != version:
-            snapshot = await run_sized(
-                self._codec,
-                vector.nbytes,
-                self._models.hashed,
-                vector,
-                status.sequence,
-                self._context.folder,
-            )
+            snapshot = await self._hashed_offer(vector, status.sequence)
             self._offered = snapshot
             self._offered_of = version
             self.snapshots.keep(snapshot, offered=True)
@@ -469,6 +463,19 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         )
         signed = signed_bytes(self._context.run.run_id, self._context.me, unsigned)
         return replace(unsigned, signature=self._context.signer.sign(signed))
+
+    async def _hashed_offer(self, pushed: Tensor, sequence: int) -> Snapshot:
+        """Include the averages since the last push, by which a slow member keeps up with the others.
+
+        They change the model in place, so a copy that overlaps one is dropped.
+        """
+        folder = self._context.folder
+        hashed = partial(run_sized, self._codec, pushed.nbytes, self._models.hashed)
+        if before := self.core.settled_base:
+            snapshot = await hashed(self._models.base, sequence, folder)
+            if self.core.settled_base == before:
+                return snapshot
+        return await hashed(pushed, sequence, folder)
 
     # --- initial model ---
 

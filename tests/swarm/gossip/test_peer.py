@@ -123,6 +123,25 @@ def test_an_offer_is_signed_by_who_makes_it(tmp_path: Path) -> None:
     play(tmp_path, script)
 
 
+def test_an_offer_includes_the_averages_since_the_last_push(tmp_path: Path) -> None:
+    async def script(scene: Scene) -> None:
+        core, models = scene.peer.core, scene.models
+        while not core.status.sequence:  # noqa: ASYNC110 - polls
+            await trio.sleep(0.02)
+        core._pushes.has_room = lambda now_s: False  # as on a slow link
+        assert await scene.verdict(scene.push(), scene.model() * 1.1) == "taken"
+        while not (core.status.averages and core.settled_base):  # noqa: ASYNC110 - polls
+            await trio.sleep(0.02)
+        answer = await scene.caller.call(
+            scene.own, GOSSIP_SERVICE, encode_message(OfferWanted()), deadline_s=10.0
+        )
+        offer = decode_message_untrusted(answer.message)
+        assert not torch.equal(models.base, models.newest)
+        assert offer.root == models.hashed(models.base, offer.sequence).manifest.root
+
+    play(tmp_path, script)
+
+
 def test_what_asks_for_nothing_is_blamed(tmp_path: Path) -> None:
     async def script(scene: Scene) -> None:
         with pytest.raises(CallError):
