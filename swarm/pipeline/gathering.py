@@ -100,7 +100,7 @@ class Gathering:
         me = self._peer.me
         problem = "it has no member"
         donors = [m.peer for m in self._peer.ledger.view.replicas(stage) if m.peer != me]
-        if (hosted := self._peer.state.complete) is not None and hosted.stage == stage:
+        if self._can_reach(stage, step):
             donors.insert(0, me)
         for donor in sorted(donors, key=self._failed.__contains__):
             try:
@@ -109,6 +109,13 @@ class Gathering:
                 problem = str(error)
                 self._failed.add(donor)
         raise FetchError(f"stage {stage} at step {step}: {problem}")
+
+    def _can_reach(self, stage: int, step: int) -> bool:
+        """The stage of an evicted member applies no further step."""
+        state = self._peer.state
+        if state.host is None or state.complete is None or state.complete.stage != stage:
+            return False
+        return self._peer.ledger.member is not None or state.host.committed_step >= step
 
     async def _wait_for_pin(self, donor: PeerID, stage: int, step: int) -> _Load:
         """The copy waits behind the donor's queued work, which is at most one step."""

@@ -194,6 +194,7 @@ class PipelinePeer:
         self.settings = ledger_settings(run)
         self.draining = False
         self.expulsions = 0
+        self._evicted_with: HeldState | None = None
         self.found_false = 0
         """The number of members that this node, as the leader, evicted for wrong results."""
         self.suspended: frozenset[PeerID] = frozenset()
@@ -564,9 +565,11 @@ class PipelinePeer:
         self._last = record
         self._note_move()
         if self.ledger.member is not None:  # the record names the current incarnation
-            self._given_up = None
+            self._given_up = self._evicted_with = None
             if self.restarting is not None:
                 self.restarting.in_run()
+        elif self.draining and self._evicted_with and record.step > self._evicted_with.step:
+            self._leave()  # the run has trained past that state, so it need not be handed over
         self.state.learned(record)
         self.direct_transfer.members_changed()
         self._committing.stop()
@@ -760,6 +763,7 @@ class PipelinePeer:
             self._leave()
             return
         self.expulsions += 1
+        self._evicted_with = holds
         self.ledger = self._new_ledger(holds)
         self.hooks.syncing(f"joining again: {effect.reason}")
         now_s = trio.current_time()
