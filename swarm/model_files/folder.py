@@ -159,7 +159,8 @@ def weight_files(folder: Path, version: int = 2, *, partial: bool = False) -> li
         raise DataError(
             f"{folder} has only the weights of this node's pipeline stage: use a complete copy of the"
             " model, or start the nodes; `murmura chat`, `murmura eval` and"
-            " `murmura export --merged PATH` work while they are running"
+            " `murmura export --merged PATH` work while they are running;"
+            " `murmura export --no-merged PATH` writes the adapters alone"
         )
     present = [path.name for path in folder.iterdir() if path.is_file()]
     names = weights_among(present) if version == 1 else weights_named_by(folder, present)

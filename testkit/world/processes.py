@@ -47,6 +47,8 @@ class Process:
         self.layer_s = layer_s
         self.trained_s = 0.0
         """When it last began to train a layer."""
+        self.computed_s = 0.0
+        """The same, with or without gradients."""
         self.chunks_done = 0
         """See `swarm.hosting.progress.chunks_done`."""
         self.stdin = io.StringIO()

@@ -169,6 +169,7 @@ def _install_computing() -> None:
     attention = torch.nn.functional.scaled_dot_product_attention
 
     async def compute(process: processes.Process, sequences: int, is_training: bool) -> None:
+        process.computed_s = trio.current_time()
         if is_training:
             process.trained_s = trio.current_time()
         await trio.sleep((1.0 if is_training else _INFERENCE_SHARE) * sequences * process.layer_s)

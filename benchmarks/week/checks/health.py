@@ -82,7 +82,10 @@ class Health:
             seen.work = _work(node)
             seen.active_s = seen.trained_s = now_s
         if node.daemon:  # a step that has waited for peers is at work again before it ends
-            seen.active_s = max(seen.active_s, node.daemon.trained_s)
+            # A mixture's step ends with a pass that measures its gain. Elsewhere, that may be a chat.
+            is_mixture = node.run is not None and node.run.mode == "moe"
+            worked_s = node.daemon.computed_s if is_mixture else node.daemon.trained_s
+            seen.active_s = max(seen.active_s, worked_s)
         is_leaving = not participation.machine.lifecycle.takes_work
         chunks_done = node.daemon.chunks_done if node.daemon else 0
         is_loading = progress.step is None and chunks_done != seen.chunks_done

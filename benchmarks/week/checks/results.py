@@ -62,6 +62,8 @@ class Results:
         life = (node.daemon, node.participation)
         path = node.files / f"export-{next(self._numbers)}"
         command = await node.murmura(f"export {path}")
+        if lacks_base := command.code != 0 and "--no-merged" in command.stderr:
+            command = await node.murmura(f"export {path} --no-merged")
         if node.daemon is not life[0] or node.participation is not life[1]:
             return await self.export(node)  # it has restarted meanwhile
         self._findings.counts["exports"] += 1
@@ -69,7 +71,7 @@ class Results:
         exemptions[Exemption.DAMAGED_BASE] = names_damage and not node.progress.in_run
         if command.code != 0 and not self._findings.excuses(exemptions) and must_succeed:
             self._findings.fail("failed_exports", f"{node} stores a model, and says {command}")
-        if command.code != 0:
+        if command.code != 0 or lacks_base:  # adapters do not compare with a merged model
             return None
         if _NOT_FINAL.search(command.stderr):
             if (node, revision_of(run_of(node, newest=True))) in self._finishers:
