@@ -139,7 +139,10 @@ class TrunkTraining:
         if is_first and not await self._own.resume(learner, thread):
             joins = await self._begin_from_start(learner, thread, setup.initial)
         await setup.wait_for_experts()
-        self.models = await thread.run_own(lambda: Models(learner, self._averaging, same_data=True))
+        has_subjects = self._context.run.data.is_streamed
+        self.models = await thread.run_own(
+            lambda: Models(learner, self._averaging, same_data=True, has_subjects=has_subjects)
+        )
         self.local.learner = learner
         self._loaded_step = learner.trained
         return GossipPeer(

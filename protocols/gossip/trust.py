@@ -83,9 +83,15 @@ class _Record:
 
 
 class Trust:
-    """One peer's records of its neighbours. `same_data`: all members sample from the same text."""
+    """One peer's records of its neighbours.
 
-    def __init__(self, *, same_data: bool) -> None:
+    Args:
+      same_data: all members sample from the same text.
+      has_subjects: they read different shards of it at any time, which may differ in subject.
+    """
+
+    def __init__(self, *, same_data: bool, has_subjects: bool = False) -> None:
+        self._has_subjects = has_subjects
         self._same_data = same_data
         self._records: dict[PeerID, _Record] = {}
         self.refused: Mapping[PeerID, str] = {}
@@ -169,7 +175,7 @@ class Trust:
 
     def _margin(self, found: Finding, own: OwnLoss) -> Margin:
         if self._same_data:
-            return SAME_DATA
+            return OTHER_DATA if self._has_subjects else SAME_DATA
         if own.learns and found.self_test.learns is False:
             return _FAILS_OTHER_DATA
         return _LEARNS_OTHER_DATA if found.self_test.learns else OTHER_DATA

@@ -66,6 +66,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             learner,
             self._spec,
             same_data=self._run.data.is_common_text,
+            has_subjects=self._run.data.is_streamed,
             has_pairs=self._run.objective.reads_pairs,
             step_share=learner.quota.step_share if learner.quota else 1.0,
         )

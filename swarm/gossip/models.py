@@ -55,6 +55,7 @@ class Models:
         same_data: bool = False,
         step_share: float = 1.0,
         has_pairs: bool = False,
+        has_subjects: bool = False,
     ) -> None:
         self.learner = learner
         self.spec = spec
@@ -70,6 +71,7 @@ class Models:
             same_data=same_data,
             step_share=step_share,
             has_pairs=has_pairs,
+            has_subjects=has_subjects,
         )
         self.received: dict[int, Received] = {}
         self._snapshots: dict[int, Tensor] = {}

@@ -47,6 +47,7 @@ class Screen:
       same_data: all members sample from the same text.
       step_share: the share of its steps that this peer trains, if it has too little data for all.
       has_pairs: the loss is DPO's, for which shuffled labels mean nothing.
+      has_subjects: see `Trust`.
     """
 
     def __init__(
@@ -57,13 +58,14 @@ class Screen:
         same_data: bool,
         step_share: float,
         has_pairs: bool = False,
+        has_subjects: bool = False,
     ) -> None:
         self._has_pairs = has_pairs
         self._evaluator = evaluator
         self._parts = parts
         self._same_data = same_data
         self._step_share = step_share
-        self._trust = Trust(same_data=same_data)
+        self._trust = Trust(same_data=same_data, has_subjects=has_subjects)
         self._updates = [0.0] * len(parts)
         """The length of our recent updates of each part."""
         self._probe: Batch | None = None

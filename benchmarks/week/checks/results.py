@@ -42,8 +42,8 @@ class Results:
         self._numbers = itertools.count()
         self._final: dict[object, str] = {}
         """The hash of each revision's final model."""
-        self._holders: set[tuple[Node, str, int]] = set()
-        """The nodes that have stored a whole model, with its run's name and `first_sound_term`."""
+        self._holders: set[tuple[Node, object, int]] = set()
+        """The nodes that have stored a whole model, by run name and by origin, with `first_sound_term`."""
         self._finishers: set[tuple[Node, object]] = set()
         """The nodes that have stored the final model of a revision."""
 
@@ -172,8 +172,9 @@ class Results:
             return bool(routed_experts(node, run))
         term = first_sound_term(node, run)
         if whole_step(node, run, term):
-            self._holders.add((node, run.name, term))
-        return (node, run.name, term) in self._holders
+            self._holders |= {(node, run.name, term), (node, run.origin.digest, term)}
+        # An amendment keeps a model, unless it rewinds to the untrained one.
+        return (node, run.name if run.first_step else run.origin.digest, term) in self._holders
 
     def _compare(self, run: RunSpec, path: Path) -> str:
         found = model_hash(path)

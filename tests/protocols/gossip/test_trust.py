@@ -44,6 +44,11 @@ def test_other_data_may_raise_the_loss():
     assert weight(Trust(same_data=True), OTHER, rise=0.6) == 0
 
 
+@pytest.mark.parametrize(("rise", "expected"), [(0.2, 1), (1.0, 0)])
+def test_another_shard_may_raise_the_loss_like_other_data(rise, expected):
+    assert weight(Trust(same_data=True, has_subjects=True), OTHER, rise=rise) == expected
+
+
 def test_a_model_may_be_one_push_behind():
     assert weight(Trust(same_data=True), OTHER, rise=0.6, progress=0.6) == 1
 
