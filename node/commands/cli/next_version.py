@@ -129,7 +129,7 @@ def _repeated(
     if was_extended and _changed(version.options or {}, command.options) & _LENGTH:
         raise ConfigError(
             f"the run of these options has since been extended, with {version.options_text}",
-            "use those options, or train the shorter run under another --name",
+            "use those options, or train the shorter run with `murmura train DATA --name NAME`",
         )
     return _resuming(version, versions)
 
@@ -252,5 +252,6 @@ def _extend(paths: Paths, version: Version, steps: int) -> None:
         raise ConfigError(
             f"the run cannot be extended while it is stopped: {error.reason}",
             f"start it with `murmura run {version.run.short}`, and once its members are there, use"
-            f" `murmura amend --steps {steps}`. Or add --start-over to train from the beginning",
+            f" `murmura amend --steps {steps}`. `murmura train DATA --start-over` trains it from"
+            " the beginning instead",
         ) from error

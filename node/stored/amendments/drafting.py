@@ -317,7 +317,7 @@ class Drafter:
                 replace(run, model=replace(run.model.require(HuggingFaceSpec), context=context))
             )
         except ConfigError as error:
-            hint = f"to cut the longer rows instead, add --context {run.model.context}"
+            hint = f"`murmura amend --data PATH --context {run.model.context}` cuts longer rows"
             raise ConfigError(f"{growth}, and {error.reason}", hint) from error
         self.say(f"To keep every row whole, {growth}. Members then need more memory.")
 
