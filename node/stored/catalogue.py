@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import shlex
 import unicodedata
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -31,6 +32,8 @@ class Entry:
     folder: Path
     spec: RunSpec | None
     """Without its amendments. None if the stored run file is missing or unreadable."""
+    is_one_of_several: bool = False
+    """Another run has the same name."""
 
     @property
     def name(self) -> str:
@@ -51,7 +54,8 @@ class Entry:
 
     @property
     def title(self) -> str:
-        return f"{shown(self.name)} ({self.run_id.short})" if self.name else self.run_id.short
+        name = self.versioned_name if self.is_one_of_several else self.name
+        return f"{shown(name)} ({self.run_id.short})" if self.name else self.run_id.short
 
     def is_called(self, text: str, prefix_min: int = _PREFIX_MIN) -> bool:
         text = _normalized(text)
@@ -72,7 +76,8 @@ def catalogue(paths: Paths) -> list[Entry]:
         number = version.number if (version := entry.version) else 0
         return _normalized(entry.name), number, str(entry.run_id)
 
-    return sorted(entries, key=order)
+    names = Counter(entry.name for entry in entries)
+    return sorted((replace(e, is_one_of_several=names[e.name] > 1) for e in entries), key=order)
 
 
 def find_run(paths: Paths, name: str) -> Entry:

@@ -61,7 +61,7 @@ def test_the_name_and_the_output_mean_the_newest_finished_version():
         job.start("--tokens 256 --batch 2 --members 2")
         await world.until(lambda: job.owner.run)
         await job.owner.stop()
-        changes = "with changed data, --batch-size 2 instead of 4, --members 2."
+        changes = "with changed data, --batch 2 instead of 4, --members 2."
         assert f"Version 2 of notes starts from the beginning, {changes}" in job.owner.daemon.stdout
         assert await job.meant_by("notes") == exported_run(OUTPUT) == first
 
@@ -72,13 +72,18 @@ def test_the_name_and_the_output_mean_the_newest_finished_version():
         assert "has finished already" in await job.train()
         table = await job.owner.output("runs")
         assert "* notes@3" in table
-        assert "--batch-size 2 --members 2" in table
+        assert "--context 16 --tokens 256 --batch 2 --members 2" in table
+        assert "already lead to it" in await job.train(f"{SHORT} --start-over", exit_codes.CONFIG)
 
         job.write(7)
         assert "those of version 1" in await job.train()
+        assert not any("team" in line for line in job.owner.log)
         assert await job.meant_by("notes") == exported_run(OUTPUT) == first
-        await job.owner.output("runs rm notes@2 --yes")
+        assert "notes@2 (" in (await job.owner.murmura("runs rm notes@2 --yes")).stderr
+        assert "needs a PATH" in (await job.owner.murmura("export notes@3")).stderr
         assert [row["version"] for row in await job.runs()] == [1, 3]
+        job.data = job.data.rename("notes.txt")
+        assert "has finished already" in await job.train()
         await job.owner.output("runs rm notes --yes")
         assert not await job.runs()
 

@@ -24,7 +24,13 @@ from murmura.node.stored.catalogue import catalogue
 from murmura.node.stored.run.disk import stored_spec
 from murmura.node.stored.run.last_run import last_data_of, was_generated
 from murmura.node.stored.run.membership import kept_addresses
-from murmura.node.stored.run.versions import Version, job_of, keep_version, stored_versions
+from murmura.node.stored.run.versions import (
+    Version,
+    job_of,
+    keep_version,
+    read_version,
+    stored_versions,
+)
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.node.stored.team.succession import inherit, permit_for
 from murmura.protocols.run import RunSpec
@@ -93,7 +99,8 @@ def decide(command: Command, paths: Paths, plan: Callable[[], object]) -> Decisi
 
 def _versions_of(paths: Paths, place: str, run: RunSpec) -> list[Version]:
     """Runs of this job that have no record, as from an earlier release, get the next numbers."""
-    job = job_of(place, run)
+    known = read_version(paths.run_dir(run.run_id), run.run_id)  # the data may have been moved
+    job = known.job if known else job_of(place, run)
     versions = [version for version in stored_versions(paths) if version.job == job]
     places = {Path(each).expanduser().absolute() for each in (place, run.data.pattern)}
     unrecorded = {
@@ -102,7 +109,8 @@ def _versions_of(paths: Paths, place: str, run: RunSpec) -> list[Version]:
         if entry.spec and entry.version is None and job_of(place, entry.spec) == job
     }
     for run_id in sorted(unrecorded, key=unrecorded.__getitem__):
-        if was_generated(paths, run_id) and Path(last_data_of(paths, run_id)) in places:
+        is_from_here = was_generated(paths, run_id) and Path(last_data_of(paths, run_id)) in places
+        if is_from_here or run_id == run.run_id:
             adopted = replace(_following(versions, place, run), run=run_id)
             versions.append(replace(adopted, created_unix_s=unrecorded[run_id]))
     return versions
@@ -123,7 +131,12 @@ def _following(versions: Sequence[Version], place: str, run: RunSpec) -> Version
 def _repeated(
     command: Command, paths: Paths, version: Version, versions: Sequence[Version]
 ) -> Decision:
-    """An extension keeps the run's ID, so the shorter run cannot exist beside it."""
+    """A plan gives one run ID, so it cannot also have another audience or another length."""
+    if command.start_over and version.permit:
+        raise ConfigError(
+            f"version {version.number} exists, and earlier invites already lead to it",
+            "`murmura train DATA --name NAME` trains a run with a separate invite",
+        )
     old = Stored.of(paths, version.run)
     was_extended = old and old.run.training.steps > old.original.training.steps
     if was_extended and _changed(version.options or {}, command.options) & _LENGTH:

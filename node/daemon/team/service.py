@@ -51,6 +51,10 @@ log = logging.getLogger(__name__)
 
 _LOOK_S: Final = 2.0
 _DIAL_S: Final = 10.0
+_FOLLOWERS_AHEAD: Final = (
+    "followers do not return to an earlier version; they can take part with"
+    " `murmura join INVITE --no-follow`"
+)
 TEAM: Final = Rpc(SERVICE, plain(Question), plain(Reply), timeout_s=60.0)
 _LIMITS: Final = Limits(header_bytes_max=BYTES_MAX + 4096, body_bytes_max=0, tensors_max=0)
 
@@ -144,12 +148,20 @@ class TeamService:
         return self._core.is_behind
 
     @property
+    def _has_founded(self) -> bool:
+        newest = self._core.newest
+        return newest is not None and newest.permit.founder == self._machine.peer_id
+
+    @property
     def _can_move(self) -> bool:
         """A preview only records a move, which the node's first start then makes."""
         return self._machine.lifecycle.takes_work and not self._machine.pausing.embedded
 
     @property
     def _warning(self) -> str:
+        team = self._team
+        if self.is_behind and self._has_founded and team and team.entered is None:
+            return _FOLLOWERS_AHEAD if team.addresses else ""  # the owner has chosen this version
         if self.is_behind and self._can_move and not self._follows:
             return "the team has moved to a later run; to take part, restart with `murmura run --join INVITE --follow`"
         return self._skipped or next(iter(self._core.obstacles.values()), "")
@@ -161,9 +173,7 @@ class TeamService:
         run = self._membership.spec
         if run is not None and not run.security.owner_key:
             return ()
-        newest = self._core.newest
-        has_founded = newest is not None and newest.permit.founder == self._machine.peer_id
-        known = map(check_address, self._addresses() if self._follows or has_founded else ())
+        known = map(check_address, self._addresses() if self._follows or self._has_founded else ())
         return tuple(dict.fromkeys((*await self._host.peers(), *known)))
 
     def _addresses(self) -> tuple[str, ...]:

@@ -214,7 +214,10 @@ def _push(
 
 def _confirm_run(path: Path, paths: Paths) -> None:
     """A single argument is PATH, even if it is also the name of another run."""
-    named = [entry.run_id for entry in catalogue(paths) if entry.is_called(str(path))]
+    entries = [entry for entry in catalogue(paths) if entry.is_called(str(path))]
+    if not paths.named_run and any(e.name != str(path) == e.versioned_name for e in entries):
+        raise click.UsageError(f"the version {path} needs a PATH: `murmura export RUN PATH`")
+    named = [entry.run_id for entry in entries]
     if paths.named_run or not named or (last := addressed_run(paths)) is None or last in named:
         return
     print_note(

@@ -185,14 +185,16 @@ def _only_place(places: tuple[str, ...]) -> str:
 
 
 def _as_flags(choices: Choices) -> dict[str, str]:
-    """Return `Version.options`."""
+    """Return `Version.options`. Of an option's names, that of the short help wins."""
+    summarized = " ".join(_SUMMARY).split()
     flags = {}
     for key, value in choices.stated.items():
         option = _CHOICES[key]
         names = option.secondary_opts if value is False and option.secondary_opts else option.opts
         values = value if isinstance(value, tuple) else (value,)
         words = (f"{v:.12g}" if isinstance(v, float) else shown(str(v)) for v in values)
-        flags[names[-1]] = "" if isinstance(value, bool) else ",".join(words)
+        name = next((each for each in names if each in summarized), names[0])
+        flags[name] = "" if isinstance(value, bool) else ",".join(words)
     return flags
 
 
