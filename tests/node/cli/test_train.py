@@ -44,7 +44,7 @@ def start(tmp_path_factory, monkeypatch):
     Path("faq.csv").write_text(f"question,answer\n{rows}")
 
     def preview(_, effective, screen):
-        effective.paths.run_dir(RUN.run_id).mkdir(parents=True)
+        effective.paths.run_dir(RUN.run_id).mkdir(parents=True, exist_ok=True)
         return RUN
 
     def start(*words):

@@ -112,8 +112,7 @@ def command(
     learns to imitate it. The other options are chosen for the data and the machine.
 
     The run is private, and others join it with the command that is printed. Ctrl-C saves the
-    progress, and the same command resumes. After a change of DATA or of the options, it trains
-    the next version of the model, and keeps the earlier ones.
+    progress, and the same command resumes, or after a change trains the next version.
     """
     if flags.pop("join") or any(map(is_invite, (*places, flags["model"]))):
         raise click.UsageError("to take part in another's run, use `murmura join INVITE`")
