@@ -85,7 +85,8 @@ def stored_versions(node: Node, run: RunSpec, from_term: int = 0) -> dict[str, s
     """Return the versions of each part among a machine's checkpoints, copies and backups."""
     parts = info_of(run.mode).checkpoint_parts(run)
     found = defaultdict(set)
-    for each, name in itertools.product(node.with_further, (FOLDER, WHOLE)):
+    devices = [each for each in node.with_further if each is node or not _is_behind(each, run)]
+    for each, name in itertools.product(devices, (FOLDER, WHOLE)):
         for path in (folder_of(each, run) / name).rglob("*.json"):
             with suppress(CheckpointRefusedError):
                 if path not in _manifests:
@@ -95,6 +96,12 @@ def stored_versions(node: Node, run: RunSpec, from_term: int = 0) -> dict[str, s
                 if part in parts and term >= from_term and "best" not in path.parts:
                     found[part].add(_capped(run, version))
     return dict(found)
+
+
+def _is_behind(device: Node, run: RunSpec) -> bool:
+    """A further device's node applies a rewind later, and has the discarded steps until then."""
+    own = run_of(device) if run.amendment else None
+    return own is not None and own.run_id == run.run_id and own.origin != run.origin
 
 
 def live_versions(node: Node) -> dict[str, int]:
