@@ -25,8 +25,7 @@ class Position:
 class StoredPart:
     position: Position
     name: str
-    sha256: str = ""
-    """Empty for a part that a member has only announced."""
+    sha256: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,7 +8,6 @@ from typing import Annotated, Final
 
 from murmura.protocols.amendments.amendment import Digest
 from murmura.protocols.ids import PeerID
-from murmura.protocols.model_records import Position, StoredPart, records_of, usable
 from murmura.protocols.schema import Natural, Size
 from murmura.protocols.state_calls import PartName
 
@@ -51,9 +50,11 @@ class Furthest:
 
 def complete_steps(states: Iterable[State], parts: Collection[str]) -> list[int]:
     """Return the steps of which one term has every part, the furthest first."""
-    announced = (StoredPart(Position(state.term, state.step), state.part) for state in states)
-    steps = {record.position.step for record in usable(records_of(announced, parts))}
-    return sorted(steps, reverse=True)
+    found: dict[tuple[int, int], set[str]] = {}
+    for state in states:
+        found.setdefault((state.step, state.term), set()).add(state.part)
+    whole = {step for (step, _), present in found.items() if present.issuperset(parts)}
+    return sorted(whole, reverse=True)
 
 
 def furthest(disks: dict[PeerID, Disk], me: PeerID, parts: Collection[str]) -> Furthest:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
 from murmura.node.stored.run.versions import read_version
@@ -10,6 +9,7 @@ from murmura.protocols.amendments.amendment import STATED_CONTEXT
 from murmura.protocols.amendments.chain import Chain
 from murmura.swarm.data.corpus.opening import longest_cached_conversation
 from murmura.swarm.data.corpus.survey import DEFAULT_LIMITS, Limits
+from murmura.swarm.model_files.folder import CONFIG, read_json
 
 
 def limits_for(chain: Chain, folder: Path, stated: int | None) -> Limits:
@@ -38,8 +38,8 @@ def _was_chosen(chain: Chain, folder: Path) -> bool:
 
 
 def _positions_of(model: Path) -> int:
-    """Raises OSError."""
-    config = json.loads((model / "config.json").read_bytes())
+    """Raises DataError."""
+    config = read_json(model / CONFIG)
     config = config.get("text_config") or config
     positions = config.get("max_position_embeddings") or config.get("n_positions")
     return int(positions or DEFAULT_LIMITS.conversation)
