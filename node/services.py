@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, runtime_checkable
@@ -183,12 +183,17 @@ class ServiceGroup:
             await trio.sleep(backoff_s(failures, self._rng))
 
     async def drain(
-        self, deadline_s: float, wait: Callable[[float], Awaitable[None]] = trio.sleep
+        self,
+        deadline_s: float,
+        wait: Callable[[float], Awaitable[None]] = trio.sleep,
+        *,
+        last: Collection[Service] = (),
     ) -> None:
         """Drain all of them at once; one that fails or is late does not hold up the others.
 
         Args:
           wait: takes `deadline_s`, and returns when the time is up.
+          last: those that the others need meanwhile. They get the time that remains.
         """
 
         async def expire() -> None:
@@ -197,9 +202,11 @@ class ServiceGroup:
 
         async with trio.open_nursery() as timer:
             timer.start_soon(expire)
-            async with trio.open_nursery() as nursery:
-                for member in self._members:
-                    nursery.start_soon(_drain, member.service, deadline_s)
+            first = [member.service for member in self._members if member.service not in last]
+            for services in (first, last):
+                async with trio.open_nursery() as nursery:
+                    for service in services:
+                        nursery.start_soon(_drain, service, deadline_s)
             timer.cancel_scope.cancel()
 
 

@@ -10,10 +10,12 @@ from types import SimpleNamespace
 
 import pytest
 import torch
+import trio
 
 from murmura.node.commands.cli.entry import run
 from murmura.node.daemon.devices import process
 from murmura.node.daemon.training import gpu_watch
+from murmura.node.daemon.training.service import TrainingService
 from murmura.swarm.answers import general, questions
 from murmura.swarm.hosting import device
 from murmura.swarm.hosting.errors import DeviceError
@@ -28,9 +30,12 @@ from testkit.world.disk import Disks
 FULL_DISK = "full-disk"
 DIVERGENCE = "divergence"
 SLOW_STEPS = "slow-steps"
+SLOW_DRAIN = "slow-drain"
 DEVICE_FAULT = "device-fault"
 RESTART = "restart.json"
 _REST_S = 0.2
+_LONG_STEP_S = 6.0
+"""Outlasts several of the members' DHT lookups."""
 
 
 class _DivergingSteps:
@@ -53,6 +58,17 @@ def _rest_after_steps(patch):
         return apply(*args, **named)
 
     patch.setattr(HostedModule, "apply", resting)
+
+
+def _drain_after_a_long_step(patch):
+    drain = TrainingService.drain
+
+    async def delayed(service, deadline_s):
+        if (Path.home() / SLOW_DRAIN).exists():
+            await trio.sleep(_LONG_STEP_S)
+        await drain(service, deadline_s)
+
+    patch.setattr(TrainingService, "drain", delayed)
 
 
 def _fail_like_a_gpu(patch):
@@ -109,6 +125,7 @@ def _run_with_faults(patch):
     patch.setattr(sample, "LENGTH_BYTES", 4)
     inject_loss(patch, EXPLODED, _DivergingSteps())
     _rest_after_steps(patch)
+    _drain_after_a_long_step(patch)
     disks = Disks()
     disks.full = _FullFolders()
     with disks.installed():

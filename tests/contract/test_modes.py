@@ -16,7 +16,7 @@ from murmura.node.modes import MODES
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.run.traits import Feature, modes_with
-from testkit.contract.launcher import DEVICE_FAULT, DIVERGENCE, FULL_DISK, SLOW_STEPS
+from testkit.contract.launcher import DEVICE_FAULT, DIVERGENCE, FULL_DISK, SLOW_DRAIN, SLOW_STEPS
 from testkit.contract.members import Member
 from testkit.contract.runs import write_preference_run, write_run
 from testkit.node.processes import daemons
@@ -37,6 +37,17 @@ def test_a_run_from_start_to_finish(mode, tmp_path_factory):
 @pytest.mark.parametrize("mode", modes_with(Feature.PREFERENCES, Feature.ADAPTERS))
 def test_preferences_on_existing_adapters(mode, tmp_path_factory):
     check_run(mode, tmp_path_factory.mktemp("c"), write_preference_run)
+
+
+def test_a_host_hands_its_experts_over_after_a_long_step(tmp_path_factory):
+    with daemons() as started:
+        team = Team("moe", tmp_path_factory.mktemp("c"), started)
+        team.start()
+        team.until(lambda section: section["experts_hosted"] == 1)
+        with team.guest.fault(SLOW_DRAIN):
+            team.guest.command("pause")
+        section = team.owner.until(lambda section: section["experts_hosted"] == 2)
+        assert section["experts_adopted"] == 0
 
 
 def check_run(mode, folder, write):

@@ -111,6 +111,24 @@ def test_draining_takes_no_longer_than_its_deadline_and_waits_for_nobody_twice()
     run(main)
 
 
+def test_a_service_that_the_others_need_drains_after_them() -> None:
+    async def main() -> None:
+        group = ServiceGroup(random.Random(0))
+        directory, training = Scripted("directory", []), Scripted("training", [], drain_s=10)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(group.keep_running, directory)
+            nursery.start_soon(group.keep_running, training)
+            await trio.testing.wait_all_tasks_blocked()
+            nursery.start_soon(lambda: group.drain(20, last=[directory]))
+            await trio.sleep(9)
+            assert not directory.drained
+            await trio.sleep(2)
+            assert directory.drained
+            nursery.cancel_scope.cancel()
+
+    run(main)
+
+
 def test_a_service_that_cannot_drain_does_not_keep_others_from_it() -> None:
     class Broken(Scripted):
         async def drain(self, deadline_s: float) -> None:

@@ -392,7 +392,10 @@ async def _drain(participation: Participation, supervisor: Supervisor) -> None:
         if warning := stop_warning(participation):
             log.warning("%s", warning)
     began_s = trio.current_time()
-    await machine.services.drain(machine.lifecycle.drain_s, machine.overtime.wait)
+    # Members accept an expert only from the host that the DHT lists, so its records go last.
+    await machine.services.drain(
+        machine.lifecycle.drain_s, machine.overtime.wait, last=machine.network.services
+    )
     if (devices := machine.services.find(Devices)) is not None:
         await devices.wait_for_exits(supervisor.extend)
     log.info("drained: after_s=%.2f", trio.current_time() - began_s)
