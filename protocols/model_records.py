@@ -60,7 +60,7 @@ def records_of(
     found = [(start.position, {START_PART: start.sha256})] if start else []
     records: list[ModelRecord] = []
     for position, present in (*found, *sorted(hashes.items())):
-        parent = _ancestor(records, position)
+        parent = _ancestor(reversed(records), position)
         record = ModelRecord(
             position=position,
             parent=parent.position if parent else None,
@@ -83,7 +83,7 @@ def recorded_standing(records: Sequence[ModelRecord], term: int, step: int) -> M
     position = Position(term, step)
     if own := next((record for record in records if record.position == position), None):
         return own.standing
-    parent = _ancestor(records, position)
+    parent = _ancestor(sorted(records, key=lambda each: each.position, reverse=True), position)
     standing = replace(parent.standing, is_final=False) if parent else ModelStanding()
     has_audits = any(record.standing.unchecked is not None for record in records)
     if standing.undone or not has_audits:
@@ -93,7 +93,7 @@ def recorded_standing(records: Sequence[ModelRecord], term: int, step: int) -> M
     return replace(standing, is_settled=False, unchecked=unchecked)
 
 
-def _ancestor(records: Iterable[ModelRecord], position: Position) -> ModelRecord | None:
+def _ancestor(newest_first: Iterable[ModelRecord], position: Position) -> ModelRecord | None:
     """A new term continues only from a model that is not undone."""
 
     def precedes(record: ModelRecord) -> bool:
@@ -101,7 +101,7 @@ def _ancestor(records: Iterable[ModelRecord], position: Position) -> ModelRecord
             return False
         return record.position.term == position.term or not record.standing.undone
 
-    return max(filter(precedes, records), key=lambda record: record.position, default=None)
+    return next(filter(precedes, newest_first), None)
 
 
 def _extended(spans: tuple[Steps, ...], first: int, last: int) -> tuple[Steps, ...]:

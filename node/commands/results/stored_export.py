@@ -13,7 +13,7 @@ from typing import Any
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.paths import Paths
 from murmura.node.modes import info_of
-from murmura.node.stored.checkpoints.judged import standing_of
+from murmura.node.stored.checkpoints.judged import dispute_warnings, standing_of
 from murmura.node.stored.exports.collected import CollectedModel
 from murmura.node.stored.exports.destination import guard_for
 from murmura.node.stored.exports.options import (
@@ -187,6 +187,8 @@ def export_runs(
         standing = undone or standing_of(spec, runs, facts["step"])
         facts |= {"unchecked_steps": standing.unchecked}
         warnings += standing.warnings
+    if abandoned or undone:
+        warnings += [w for w in dispute_warnings(spec, folder, facts["step"]) if w not in warnings]
     credited = () if abandoned else read_ledger(folder).entries  # of the surviving lineage
     is_scored = not (abandoned or options.merge == "original")
     answers = stored_answers(folder, spec, facts["step"]) if is_scored else None

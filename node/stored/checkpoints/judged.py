@@ -35,6 +35,14 @@ def judged(stored: StoredRun, others: Sequence[StoredRun] = ()) -> StoredRun:
     return replace(sound, judge=with_dispute)
 
 
+def dispute_warnings(run: RunSpec, folder: Path, step: int) -> Sequence[str]:
+    """An open accusation also concerns models that are no longer in the run's history."""
+    last = info_of(run.mode).disputed_after(folder, run)
+    if last is None or step <= last:
+        return ()
+    return ModelStanding(disputed_after=last, is_settled=False).warnings
+
+
 def model_records(run: RunSpec, directories: Sequence[StoredRun]) -> list[ModelRecord]:
     """Return the records of a split model, from the parts in all these directories of its run."""
     info = info_of(run.mode)
