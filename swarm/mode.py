@@ -417,12 +417,8 @@ class Handover:
 
 
 @runtime_checkable
-class Replacing(Protocol):
-    """Additional interface of modes that cannot continue without the state of certain members."""
-
-    async def hand_over(self) -> Handover | None:
-        """Leave the run once others have this node's state, however long it takes. Raises NotReadyError."""
-        ...
+class Forceable(Protocol):
+    """Additional interface of modes that may wait for members that never return."""
 
     def stop_waiting(self) -> str | None:
         """Continue without the missing members, and say what is lost. Raises NotReadyError."""
@@ -430,8 +426,17 @@ class Replacing(Protocol):
 
 
 @runtime_checkable
+class Replacing(Forceable, Protocol):
+    """Additional interface of modes that cannot continue without the state of certain members."""
+
+    async def hand_over(self) -> Handover | None:
+        """Leave the run once others have this node's state, however long it takes. Raises NotReadyError."""
+        ...
+
+
+@runtime_checkable
 class Recovering(Protocol):
-    """Additional interface of `Replacing` modes in which `stop_waiting` takes effect later."""
+    """Additional interface of `Forceable` modes in which `stop_waiting` takes effect later."""
 
     async def recovered(self) -> None:
         """Return once it has. Raises NotReadyError if something else prevents that."""

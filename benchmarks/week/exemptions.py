@@ -16,7 +16,9 @@ class Exemption(enum.Enum):
     AMENDMENT_SPREADING = "Steps before and after an amendment neither combine nor compare."
     FULL_DISK = "Data, votes and results must be stored before the node can continue."
     SHARDS_UNAVAILABLE = "No reachable drive has the whole corpus."
-    ONLY_RESERVE = "Members in reserve have no current model to continue from."
+    ONLY_RESERVE = (
+        "The reserve has no current model, and takes over only on command or by failover."
+    )
     EXCLUSION = "A ban or an allowlist is meant to keep members and their work apart."
     TOO_FEW_HOSTS = "The reachable members that are not suspended cannot hold the split model."
     PART_UNAVAILABLE = "Only absent members have a stage, its base weights or an expert."

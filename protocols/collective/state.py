@@ -56,6 +56,8 @@ class PeerOptions:
     """See `PeerProgress`."""
     is_member: Callable[[PeerID], bool] | None = None
     """See `Rivals`. None if the shell cannot test a state, so that the head count decides."""
+    failover_s: float = math.inf
+    """How long the reserve waits for seat holders that are all gone."""
 
 
 class PeerState:

@@ -98,7 +98,8 @@ class DeadlineSpec:
     """Maximum wait for a peer that makes no progress."""
     failover_s: Annotated[float, Range(0.0, 1e7)] = 0.0
     """A pipeline or a `moe` run that has lost most of its hosts waits this long, and then continues
-    from the newest copies. With 0, it waits for `murmura resume --force`.
+    from the newest copies. So does the reserve of a `collective` run that has lost all its working
+    members. With 0, they wait for `murmura resume --force`.
     """
 
     def __post_init__(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import math
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -116,6 +117,7 @@ def open_peer(
         has_begun=context.has_begun,
         is_known=defence.is_used,
         is_member=is_member if defence.computes_loss else None,
+        failover_s=context.run.deadlines.failover_s or math.inf,
         step=replica.step,
         fragments=replica.kept(),
     )

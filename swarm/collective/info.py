@@ -96,6 +96,7 @@ INFO: Final = ModeInfo(
     check_data=check_data,
     forecast=forecast,
     default_table=DEFAULT_TABLE,
+    prepare_failover=lambda run: ({}, "even if all are in reserve; working members never wait"),
     estimate=estimate,
     shares_work=lambda run: bool(run.settings(CollectiveSpec).recipe),
     best_method=best_method,

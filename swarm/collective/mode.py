@@ -38,7 +38,7 @@ from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.model import TrainedBatch
-from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
+from murmura.swarm.mode import ExportRefusedError, NotReadyError, Progress, RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.abandoned import Abandoned
 from murmura.swarm.state.checkpoint import latest_first
@@ -288,6 +288,17 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         has_rounds = not peer.core.finished and progress.role != "standby"
         problems = self._round_problems(peer.core.state.missed_in_row if has_rounds else 0)
         return dataclasses.replace(progress, problems=(*progress.problems, *problems))
+
+    def stop_waiting(self) -> str:
+        """See `swarm.mode.Forceable`."""
+        if self._peer is None:
+            raise NotReadyError("this node has not joined the run yet")
+        return self._peer.workload.stop_waiting()
+
+    async def recovered(self) -> None:
+        """See `swarm.mode.Recovering`."""
+        if self._peer is not None:
+            await self._peer.workload.recovered()
 
     def _warnings(self, peer: CollectivePeer) -> Iterator[str]:
         if peer.defence.is_distrusted:

@@ -1,4 +1,4 @@
-"""`--failover`: lets a split model continue without an operator when many hosts are lost at once."""
+"""`--failover`: lets a run continue without an operator when many hosts are lost at once."""
 
 from __future__ import annotations
 

@@ -84,10 +84,11 @@ async def _hand_over(participation: Participation, *, force: bool) -> Handover:
 
 
 async def _stop_waiting(participation: Participation, params: Params) -> dict[str, Any]:
+    service = participation.machine.services.find(TrainingService)
     try:
-        if (mode := _mode(participation)) is None:
+        if service is None or (mode := service.forceable()) is None:
             raise NotReadyError(
-                "this node is paused, still starting, or not in a pipeline or a moe run"
+                "this node is paused, still starting, or in a run that waits for no member"
             )
         lost = mode.stop_waiting()
         if isinstance(mode, Recovering):

@@ -54,6 +54,7 @@ from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.mode import (
     Audited,
     ExportRefusedError,
+    Forceable,
     Mode,
     Progress,
     Publishing,
@@ -355,6 +356,9 @@ class TrainingService:
 
     def replacing(self) -> Replacing | None:
         return self._mode if isinstance(self._mode, Replacing) else None
+
+    def forceable(self) -> Forceable | None:
+        return self._mode if isinstance(self._mode, Forceable) else None
 
     def serves_results(self) -> ServesResults | None:
         return self._mode if isinstance(self._mode, ServesResults) else None

@@ -101,7 +101,7 @@ class AdaptivePlanning:
         self._state = state
         self.assignment = assignment
         self.roster = roster
-        self._membership = membership
+        self.membership = membership
         self._timing = Timing(state, assignment, roster, membership)
         self._verifier = Verifier(assignment.name, assignment.budget, state.options.rng)
         self.seating = Seating(state, assignment, roster)
@@ -220,7 +220,7 @@ class AdaptivePlanning:
     def _lacks_members(self, group: Sequence[PeerID]) -> bool:
         """Tell whether a group has only joining peers, or perhaps one that has lost its seat."""
         members = self.roster.members()
-        is_invited = self._state.spec.spot_checks and self._membership.needs_invitation
+        is_invited = self._state.spec.spot_checks and self.membership.needs_invitation
         needed = 2 if is_invited and len(members) > 2 else 1
         return len(set(group).intersection(members)) < needed
 
@@ -254,7 +254,7 @@ class AdaptivePlanning:
             work.group_shrank()
         self.seating.averaged(ended, self._reports)
         if self.assignment.unseated == self.assignment.name:
-            self._membership.leave_seat()
+            self.membership.leave_seat()
         self.assignment.follow_plan()
         self.roster.averaged()
 
@@ -339,7 +339,7 @@ class AdaptivePlanning:
         return replace(
             begun,
             weight=min(report.samples, state.spec.averaging.weight_max) or _EMPTY_WEIGHT,
-            alone=self._began_alone and not self._membership.needs_invitation,
+            alone=self._began_alone and not self.membership.needs_invitation,
             note=to_bytes(replace(report, confirmed=votes[:CONFIRMED_MAX])),
         )
 

@@ -11,7 +11,7 @@ While the run has more than `group_max` peers, these rules add to those of `plan
     and so does the final model. After a `Census` it then joins like any other peer.
   - If the run stands still, the peers without a seat try to take it over, one after another. That
     needs a seat holder that answers, so the reserve cannot fork the run by itself. If all seat
-    holders are gone, the run waits for one to return.
+    holders are gone, the run waits for one to return, for an operator, or for `failover_s`.
 """
 
 from __future__ import annotations
@@ -42,6 +42,8 @@ _INVITED_ROUNDS: Final = 3
 """An invitation lapses after both of these."""
 _TURN_S: Final = 120.0
 """The head start that each peer of the reserve has over the next, in taking the run over."""
+FORCED_S: Final = 300.0
+"""An operator's decision lapses after this long, so that it does not apply to a later outage."""
 
 
 class SampledMembership:
@@ -62,6 +64,7 @@ class SampledMembership:
         """Our successor calls us because its first plan names us. That is no invitation."""
         self._contacts_for: object = None
         """What the contacts were last derived from."""
+        self._forced_until_s = -math.inf
 
     @property
     def wake_at_s(self) -> float:
@@ -94,19 +97,41 @@ class SampledMembership:
     def _takes_over(self) -> bool:
         seats = self._roster.seats
         holders = (peer for peer in self._state.contacts if member_name(peer) in seats)
-        return self._has_turn and not self._census.holders.isdisjoint(holders)
+        has_witness = not self._census.holders.isdisjoint(holders)
+        return self._has_turn and (has_witness or self._has_given_up)
+
+    @property
+    def _is_forced(self) -> bool:
+        return self._state.now_s < self._forced_until_s
+
+    @property
+    def _has_given_up(self) -> bool:
+        """Whether this peer no longer waits for a seat holder."""
+        if not self._roster.stands_still:
+            return False
+        overdue_s = self._turn_at_s + self._state.options.failover_s
+        return self._is_forced or self._state.now_s >= overdue_s
 
     @property
     def _has_turn(self) -> bool:
         """Whether the run has stood still for so long that this peer may try to take it over."""
-        roster = self._roster
-        if not roster.stands_still:
+        if not self._roster.stands_still:
             return False
+        return self._is_forced or self._state.now_s >= self._turn_at_s
+
+    @property
+    def _turn_at_s(self) -> float:
+        roster = self._roster
         names = set(map(member_name, roster.everybody)) - roster.seats
         earlier = sum(name < self._assignment.name for name in names)
-        return self._state.now_s >= roster.still_at_s + earlier * _TURN_S
+        return roster.still_at_s + earlier * _TURN_S
 
     # --- events ---
+
+    def stop_waiting(self, now_s: float) -> None:
+        """Take over a run that stands still, from the newest state among the reserve."""
+        self._forced_until_s = now_s + FORCED_S
+        self._invite()
 
     def leave_seat(self) -> None:
         """Go to sleep, without fetching further states."""
@@ -189,7 +214,7 @@ class SampledMembership:
         state = self._state
         has_state = bool(status.fragments)
         self._census.answered(peer, is_active=has_state and status.step > 0, has_state=has_state)
-        if has_state and self._has_turn:
+        if (has_state and self._has_turn) or (self.may_start and self._has_given_up):
             self._invite()
         if any(fragment.version >= self._assignment.budget.steps for fragment in status.fragments):
             self._invite()

@@ -27,7 +27,7 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.replica.rounds import Mean
 from murmura.swarm.learner.model import TrainedBatch
-from murmura.swarm.mode import Progress
+from murmura.swarm.mode import NotReadyError, Progress
 
 
 class Workload(ABC):
@@ -102,6 +102,13 @@ class Workload(ABC):
 
     def observe(self, event: CollectiveEvent) -> None:  # noqa: B027 - optional
         """Called after the core has handled an event."""
+
+    def stop_waiting(self) -> str:
+        """See `swarm.mode.Forceable`."""
+        raise NotReadyError("the run is not waiting for missing members")
+
+    async def recovered(self) -> None:  # noqa: B027 - optional
+        """See `swarm.mode.Recovering`."""
 
     def annotate(self, progress: Progress) -> Progress:
         return progress

@@ -13,6 +13,7 @@ import trio
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective import claims
 from murmura.protocols.collective.adaptive.planning import AdaptivePlanning, adaptive_collective
+from murmura.protocols.collective.adaptive.reserve import FORCED_S
 from murmura.protocols.collective.collective import Collective
 from murmura.protocols.collective.events import (
     BeginRound,
@@ -41,9 +42,11 @@ from murmura.swarm.collective.workloads.throughput import Throughput
 from murmura.swarm.data.shards.feed import NEXT_SHARDS
 from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.sample import SECONDS_MAX as SAMPLE_SECONDS_MAX
-from murmura.swarm.mode import Progress, RunContext
+from murmura.swarm.mode import NotReadyError, Progress, RunContext
 
 _STILL: Final = "the working members, which are offline or have stopped training"
+_FORCE_HINT: Final = "if they are gone for good, use `murmura resume --force`"
+_POLL_S: Final = 1.0
 
 
 class PlannedWorkload(Workload):
@@ -87,9 +90,14 @@ class PlannedWorkload(Workload):
         )
         if self._assignment.lacks_data:
             return replace(progress, samples_per_second=None, waiting_for=NEXT_SHARDS)
-        if self._roster.stands_still and (self._roster.in_reserve or self._assignment.is_outside):
-            role = "standby" if self._roster.in_reserve else progress.role
-            return replace(progress, role=role, samples_per_second=None, waiting_for=_STILL)
+        if self._is_stranded:
+            has_model = self.core.planning.membership.may_start
+            waiting_for = f"{_STILL}; {_FORCE_HINT}" if has_model else _STILL
+            return replace(
+                progress, role="standby", samples_per_second=None, waiting_for=waiting_for
+            )
+        if self._roster.stands_still and self._assignment.is_outside:
+            return replace(progress, samples_per_second=None, waiting_for=_STILL)
         if self._roster.in_reserve:
             return replace(
                 progress,
@@ -112,6 +120,30 @@ class PlannedWorkload(Workload):
         if self._assignment.is_outside and not progress.waiting_for:
             return replace(progress, resting=True, waiting_for="the next round, to start training")
         return progress
+
+    @property
+    def _is_stranded(self) -> bool:
+        return self._roster.in_reserve and self._roster.stands_still
+
+    def stop_waiting(self) -> str:
+        membership = self.core.planning.membership
+        if not self._is_stranded:
+            return super().stop_waiting()
+        if not membership.may_start:
+            raise NotReadyError(
+                "this node has no model; use a member whose status names the command"
+            )
+        membership.stop_waiting(trio.current_time())
+        return (
+            "the reserve continues from its newest model, without the missing members' later steps"
+        )
+
+    async def recovered(self) -> None:
+        with trio.move_on_after(FORCED_S):
+            while self._roster.in_reserve:  # noqa: ASYNC110 - polls
+                await trio.sleep(_POLL_S)
+        if self._is_stranded:
+            raise NotReadyError("this node could not take the run over")
 
     def detail(self) -> dict[str, Any]:
         plan = self._assignment.plan

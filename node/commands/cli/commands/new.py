@@ -227,7 +227,7 @@ from murmura.swarm.planning.tables import MEMBERS_MAX
     "--failover",
     type=FiniteRange(1.0, 1e5),
     metavar="MINUTES",
-    help="If a pipeline or a moe run loses most of its hosts, continue from the newest copies after"
+    help="If a run loses the members that it depends on, continue from the newest copies after"
     " this time, without `murmura resume --force`. Meant for spot machines.",
 )
 @click.option(

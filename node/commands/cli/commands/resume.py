@@ -22,7 +22,8 @@ _SILENCE_S: Final = 60.0
     "--force",
     is_flag=True,
     help="Instead, make a stalled run continue without its missing members: a pipeline without a"
-    " quorum, or a moe run from backups or initial weights. Use it on one node, and only if they are gone for good."
+    " quorum, a moe run from backups or initial weights, or a collective run from its reserve."
+    " Use it on one node, and only if they are gone for good."
     " A pipeline needs about a minute. In one that an audit has halted, it dismisses the accusation.",
 )
 @json_option
