@@ -85,6 +85,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         self.averager = averager
         self.core = workload.core
         self.divergence = self.core.state.divergence
+        self._is_update_rejected = False
         self.sync = StateSync(
             context,
             resources,
@@ -202,7 +203,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
             self._driver.feed(events.RoundMissed(now_s(), fragment, version, error.begun))
         except MeanRejectedError as error:
             log.warning("mean rejected: fragment=%d step=%d reason=%s", fragment, version, error)
-            ours = error.ours
+            ours = self._is_update_rejected = error.ours
             self._driver.feed(events.MeanRejected(now_s(), fragment, version, not ours, ours=ours))
         else:
             self._rounds[fragment].mean = mean
@@ -362,7 +363,11 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
 
     async def _roll_back(self) -> None:
         await self._compute.run_own(self.replica.roll_back)
-        log.warning("the local model has diverged: rolled back to the outer parameters")
+        if self._is_update_rejected:  # a noisy gradient near the optimum can fail a check too
+            log.info("this node's update was rejected: rolled back to the outer parameters")
+        else:
+            log.warning("the local model has diverged: rolled back to the outer parameters")
+        self._is_update_rejected = False
         self._driver.feed(events.RolledBack(trio.current_time()))
 
     # --- the core, the members and the mode ---
