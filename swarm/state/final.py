@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
 
 from murmura.protocols.run import RunSpec
-from murmura.protocols.schema import SchemaError, Size, decode, encode
+from murmura.protocols.schema import Size, encode
 from murmura.swarm.state.checkpoint import FOLDER
-from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
-
-log = logging.getLogger(__name__)
+from murmura.swarm.state.sealed import read_record, write_sealed
 
 FINAL: Final = "final.msgpack"
 """Among the checkpoints, so that it is deleted and put aside with them."""
@@ -38,15 +35,8 @@ def revision_of(run: RunSpec) -> bytes:
 
 def read_final(folder: Path, run: RunSpec) -> FinalRecord | None:
     """Return the record in a run's directory, unless it is damaged or an amendment has followed."""
-    path = folder / FOLDER / FINAL
-    try:
-        if (body := read_sealed(path, run.run_id)) is None:
-            return None
-        record = decode(FinalRecord, body)
-    except (FileRefusedError, SchemaError) as error:
-        log.warning("the record of the final model is ignored: path=%s reason=%s", path, error)
-        return None
-    return record if record.revision == revision_of(run) else None
+    record = read_record(FinalRecord, folder / FOLDER / FINAL, run.run_id)
+    return record if record and record.revision == revision_of(run) else None
 
 
 def write_final(folder: Path, run: RunSpec, record: FinalRecord) -> None:

@@ -6,7 +6,6 @@ with them when an amendment sets them aside.
 
 from __future__ import annotations
 
-import logging
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -14,11 +13,9 @@ from typing import Final
 from murmura.protocols.ids import RunID
 from murmura.protocols.model_records import ModelRecord, recorded_standing
 from murmura.protocols.model_standing import ModelStanding
-from murmura.protocols.schema import Natural, SchemaError, decode, encode
+from murmura.protocols.schema import Natural, encode
 from murmura.swarm.state.checkpoint import FOLDER
-from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
-
-log = logging.getLogger(__name__)
+from murmura.swarm.state.sealed import read_record, write_sealed
 
 RECORD_FILE: Final = "models.msgpack"
 
@@ -36,13 +33,7 @@ class SealedRecords:
 
 def read_records(folder: Path, run: RunID) -> SealedRecords | None:
     """Return None if a run's directory has none, as before release 0.11, or if they are damaged."""
-    path = folder / FOLDER / RECORD_FILE
-    try:
-        if body := read_sealed(path, run):
-            return decode(SealedRecords, body)
-    except (FileRefusedError, SchemaError) as error:
-        log.warning("the records of stored models are rebuilt: path=%s reason=%s", path, error)
-    return None
+    return read_record(SealedRecords, folder / FOLDER / RECORD_FILE, run)
 
 
 def write_records(folder: Path, run: RunID, sealed: SealedRecords) -> None:

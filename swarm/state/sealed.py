@@ -6,9 +6,10 @@ It is a msgpack map: `format`, `run`, `body` (msgpack again) and `sha256` of the
 from __future__ import annotations
 
 import hashlib
+import logging
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, TypeVar
 
 import msgpack
 
@@ -17,6 +18,10 @@ from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import RunID
 from murmura.protocols.schema import SchemaError, Size, decode, encode
 from murmura.swarm.state.files import replacing, write_all
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 FORMAT: Final = 1
 BYTES_MAX: Final = 16 * 1024 * 1024
@@ -69,6 +74,16 @@ def _body_of(raw: bytes, run: RunID) -> bytes:
     if hashlib.sha256(envelope.body).digest() != envelope.sha256:
         raise FileRefusedError("it is damaged: its content does not match its hash")
     return envelope.body
+
+
+def read_record(kind: type[T], path: Path, run: RunID) -> T | None:
+    """Return the dataclass in a file that a node can do without; None if it is absent or damaged."""
+    try:
+        body = read_sealed(path, run)
+        return None if body is None else decode(kind, body)
+    except (FileRefusedError, SchemaError) as error:
+        log.warning("a damaged record is ignored: path=%s reason=%s", path, error)
+        return None
 
 
 def write_sealed(path: Path, run: RunID, body: Any) -> None:

@@ -13,9 +13,9 @@ from typing import Annotated, Final
 from murmura.node.machine.host.paths import Paths, make_private_dir
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
-from murmura.protocols.schema import Range, SchemaError, decode, encode
+from murmura.protocols.schema import Range, encode
 from murmura.protocols.team.announcement import Permit
-from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
+from murmura.swarm.state.sealed import read_record, write_sealed
 
 log = logging.getLogger(__name__)
 
@@ -51,12 +51,7 @@ def job_of(place: str, run: RunSpec) -> str:
 
 def read_version(folder: Path, run: RunID) -> Version | None:
     """Return None for a run of another command, or if the record is damaged."""
-    try:
-        if body := read_sealed(folder / _FILE, run):
-            return decode(Version, body)
-    except (FileRefusedError, SchemaError) as error:
-        log.warning("a run's version is unknown: path=%s reason=%s", folder / _FILE, error)
-    return None
+    return read_record(Version, folder / _FILE, run)
 
 
 def keep_version(paths: Paths, version: Version) -> None:
