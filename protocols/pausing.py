@@ -90,6 +90,10 @@ class Facts:
     rival: str = ""
     """Describes a rival program, if one is running."""
     is_allowance_used: bool = False
+    rest: str = ""
+    """Why the node has nothing to do, if so."""
+    ignores_hours: bool = False
+    """The node only hands a finished model over."""
 
 
 class Pausing:
@@ -183,7 +187,10 @@ class Pausing:
             return "asked by `murmura pause`"
         if facts.is_allowance_used:
             return "this month's traffic allowance is used up (traffic_gb_month)"
-        if self._waived_until_unix_s is None and self.minutes_until_allowed(facts.minute):
+        if facts.rest:
+            return facts.rest
+        has_hours = self._waived_until_unix_s is None and not facts.ignores_hours
+        if has_hours and self.minutes_until_allowed(facts.minute):
             return "outside of schedule_hours"
         if self._is_unplugged(facts):
             return "the machine is on battery power (schedule_on_battery)"

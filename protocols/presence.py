@@ -99,6 +99,10 @@ class PresenceTable:
         return [peer for peer, its in self._peers.items() if not its.is_present]
 
     @property
+    def left(self) -> list[PeerID]:
+        return [peer for peer, its in self._peers.items() if its.has_left]
+
+    @property
     def responding(self) -> int:
         return sum(its.is_present for its in self._peers.values())
 

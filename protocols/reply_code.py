@@ -36,12 +36,25 @@ def reply_code(peer: PeerID, addresses: Iterable[str], run: RunID, run_key: byte
 
 def reply_from_text(text: str, run: RunID, run_key: bytes | None) -> ReplyCode:
     """Parse a code, and check that its author has this run's invite. Raises CodeError."""
-    code = code_from_text(PREFIX, ReplyCode, text)
+    code = _decoded(text)
     if not hmac.compare_digest(code.proof, _proof(code.peer, code.addresses, run, run_key)):
         raise CodeError("it replies to the invite of another run")
     if any(address_problem(address) or "/p2p" in address for address in code.addresses):
         raise CodeError("it has an invalid address")
     return code
+
+
+def is_whole(text: str) -> bool:
+    try:
+        _decoded(text)
+    except CodeError:
+        return False
+    return True
+
+
+def _decoded(text: str) -> ReplyCode:
+    """People paste the words before a code with it."""
+    return code_from_text(PREFIX, ReplyCode, text[max(0, text.find(PREFIX)) :])
 
 
 def punch_targets(addresses: Iterable[str]) -> list[str]:

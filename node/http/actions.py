@@ -14,7 +14,9 @@ from murmura.node.machine.control.messages import REQUEST_BYTES_MAX, Request
 from murmura.node.machine.control.server import Handler
 from murmura.protocols.schema import SchemaError, decode
 
-_ACTIONS: Final = frozenset({"pause", "resume", "train_now", "settings", "configure", "invite"})
+_ACTIONS: Final = frozenset(
+    {"pause", "resume", "train_now", "settings", "configure", "invite", "connect"}
+)
 """None of them takes a path."""
 
 

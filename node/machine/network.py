@@ -25,7 +25,7 @@ from murmura.node.machine.p2pd.host import P2pdHost
 from murmura.node.machine.p2pd.kept_ports import KeptPorts
 from murmura.node.machine.p2pd.memory import transport_limit_bytes
 from murmura.node.machine.p2pd.process import P2pdOptions
-from murmura.node.machine.public_address import router_addresses
+from murmura.node.machine.public_address import maps_port, router_addresses
 from murmura.node.machine.rented import with_mapped_port
 from murmura.node.services import Service
 from murmura.protocols.ids import PeerID
@@ -46,7 +46,7 @@ async def _always_there(peer: PeerID, seconds: float) -> bool:
     return True
 
 
-async def _no_router(addresses: Sequence[str]) -> None:
+async def _no_router(request: object) -> None:
     pass
 
 
@@ -86,6 +86,8 @@ class Network:
     """Make our router admit packets from these QUIC addresses for some seconds."""
     restart: Callable[[], None] = lambda: None
     """Restart the transport, so that it forgets failed dials."""
+    find_addresses: Callable[[NodeConfig], Awaitable[None]] = _no_router
+    """Apply a change of the setting `internet`."""
     use_relay: Callable[[PeerID], Host | None] = lambda relay: None
     """Stop counting a standalone relay as a peer. Return the unfiltered host, if there is one."""
     transport_status: Callable[[], dict[str, Any]] = dict
@@ -106,12 +108,17 @@ async def open_network(
         listen=ports.wished(asked),
         announce=config.announce,
         metrics_listen=_metrics_listen(config),
-        nat_port_map=config.port_map,
+        nat_port_map=maps_port(config),
         memory_max_bytes=transport_limit_bytes(config),
     )
     async with P2pdHost.open(options, identity.peer_id) as p2pd:
         ports.keep(asked, p2pd.listen)
-        p2pd.advertise([*mapped, *await router_addresses(config, p2pd.listen)])
+
+        async def find_addresses(settings: NodeConfig) -> None:
+            p2pd.advertise([*mapped, *await router_addresses(settings, p2pd.listen)])
+            p2pd.map_port(wanted=maps_port(settings))
+
+        await find_addresses(config)
         directory = DhtDirectory(
             p2pd_socket=p2pd.control_path,
             runtime_dir=paths.runtime_dir,
@@ -120,6 +127,7 @@ async def open_network(
             peers=p2pd.peers,
             now_s=unix_s,
             rng=rng,
+            is_transport_up=lambda: p2pd.is_up,
         )
 
         async def replace_directory() -> None:
@@ -141,6 +149,7 @@ async def open_network(
             listen_by_quic=p2pd.listen_by_quic,
             open_router=p2pd.open_router,
             restart=p2pd.restart,
+            find_addresses=find_addresses,
             use_relay=p2pd.use_relay,
             transport_status=lambda: {
                 "pid": p2pd.p2pd_pid,

@@ -272,7 +272,7 @@ async def serve(
             lifecycle.drained()
             infrastructure.cancel_scope.cancel()
     if participation is not None:
-        _report_end(participation, aloud=opened is None, has_job=job is not None)
+        _report_end(participation, aloud=opened is None, job=job)
     return lifecycle.starts_again
 
 
@@ -283,7 +283,7 @@ async def _display(participation: Participation, job: Job | None, brief: Brief |
         await terminal.show(participation, stays=job is None or not job.exits)
 
 
-def _report_end(participation: Participation, *, aloud: bool, has_job: bool = False) -> None:
+def _report_end(participation: Participation, *, aloud: bool, job: Job | None = None) -> None:
     """Say what is stored. Raises NodeError if the node has failed or lost state."""
     machine = participation.machine
     if machine.fatal is not None:
@@ -294,7 +294,9 @@ def _report_end(participation: Participation, *, aloud: bool, has_job: bool = Fa
     elif aloud:
         participation.checkpoints.require_written()
         line = complete_hints(terminal.checkpoint_line(participation))
-        log.info("stopped: %s", line, extra=logs.DETAIL if has_job else logs.DISPLAY)
+        log.info("stopped: %s", line, extra=logs.DETAIL if job else logs.DISPLAY)
+        if job:
+            job.stored = line.partition("; ")[0]
 
 
 async def _start_http(
@@ -358,8 +360,9 @@ async def _work(
 ) -> None:
     """Run the services until the node is asked to leave, then let them drain."""
     machine = participation.machine
+    is_unattended = job is not None and job.exits and not sys.stdout.isatty()
     async with trio.open_nursery() as services:
-        for service in permanent_services(participation, punching):
+        for service in permanent_services(participation, punching, is_unattended=is_unattended):
             services.start_soon(machine.services.keep_running, service)
         services.start_soon(follow_amendments, participation)
         services.start_soon(skip_if_unfit, participation)

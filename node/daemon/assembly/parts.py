@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -10,6 +11,8 @@ from functools import partial
 import trio
 
 from murmura.node.daemon.assembly.startup import Startup
+from murmura.node.daemon.completion.delivery import Delivery
+from murmura.node.daemon.completion.receipts import Receipts
 from murmura.node.daemon.completion.service import Completion
 from murmura.node.daemon.files.transfers import Transfers
 from murmura.node.daemon.joining.joining import Joining
@@ -112,8 +115,14 @@ def assemble(
     return _participation(machine, startup, allowlist, checkpoints)
 
 
-def permanent_services(participation: Participation, punching: Punching) -> Iterator[Service]:
-    """Yield the services that start with the node, and continue during a pause."""
+def permanent_services(
+    participation: Participation, punching: Punching, *, is_unattended: bool = False
+) -> Iterator[Service]:
+    """Yield the services that start with the node, and continue during a pause.
+
+    Args:
+      is_unattended: a job has no terminal, so its machine may be rented by the hour.
+    """
     machine = participation.machine
     config = machine.config
     yield from machine.network.services
@@ -125,7 +134,7 @@ def permanent_services(participation: Participation, punching: Punching) -> Iter
     yield Presence(participation)
     yield Crediting(participation)
     yield Recording(participation)
-    yield Completion(participation)
+    yield (completion := Completion(participation))
     yield Reaching(machine, participation.caller)
     yield punching
     if relay := participation.membership.relay:
@@ -134,7 +143,14 @@ def permanent_services(participation: Participation, punching: Punching) -> Iter
     yield Timekeeping(machine, participation.caller, participation.run_endpoints(SHORT))
     yield participation.checkpoints
     if not machine.pausing.embedded:
-        yield TeamService(participation)
+        yield (team := TeamService(participation))
+        yield Receipts(participation, completion)
+        yield Delivery(
+            participation,
+            completion,
+            patience_s=config.finish_wait_s if is_unattended else math.inf,
+            has_moved_on=lambda: team.is_behind,
+        )
     if (cloud := cloud_of(config)) is not None and not machine.pausing.embedded:
         address = config.notices_address or ADDRESS
         yield Notices(cloud, machine.lifecycle, address=address, guessed=config.notices == "auto")

@@ -11,6 +11,7 @@ from typing import Final
 
 import trio
 
+from murmura.node.daemon.completion.delivery import Delivery
 from murmura.node.daemon.completion.earlier_export import set_aside
 from murmura.node.daemon.completion.service import Completion
 from murmura.node.daemon.participation.crediting import ask_members
@@ -59,6 +60,8 @@ class Job:
     """Called when the run has finished and any export is complete, with such a checkpoint's step."""
     on_moved: Callable[[Path], None] = lambda path: None
     """Called with the new path of another version's model."""
+    stored: str = field(default="", init=False)
+    """Describes the checkpoint of a node that has stopped."""
     _is_done: bool = field(default=False, init=False)
     _failure: NodeError | None = field(default=None, init=False)
 
@@ -124,7 +127,10 @@ class Job:
             return
         completion = machine.services.find(Completion)
         assert completion is not None
+        delivery = machine.services.find(Delivery)
         async with trio.open_nursery() as nursery:
+            if delivery and delivery.has_rested:
+                nursery.start_soon(self._resume_delivery, participation, delivery)
             nursery.start_soon(self._check_format, participation)
             if self.exits:
                 nursery.start_soon(self._give_up_if_stuck, participation, completion)
@@ -133,7 +139,7 @@ class Job:
                     await trio.sleep(_POLL_S)
             nursery.cancel_scope.cancel()
         if self.exits:
-            machine.lifecycle.drain("the run has finished")
+            await self._exit_once_delivered(participation, delivery)
             return
         while not has_queue():
             await completion.wait_for_other_result()
@@ -145,7 +151,28 @@ class Job:
             raise self._failure
         if not self._is_done:
             what = f"{self.export} was written" if self.export else "the run had finished"
-            raise NodeError(f"stopped before {what}", "the same command resumes the run")
+            hint = "; ".join(filter(None, (self.stored, "the same command resumes the run")))
+            raise NodeError(f"stopped before {what}", hint)
+
+    async def _resume_delivery(self, participation: Participation, delivery: Delivery) -> None:
+        """The job was done before the node began to rest, unless the command has another output."""
+        is_exported = partial(self.is_exported, participation.run, participation.membership.folder)
+        if self.export is not None and not await trio.to_thread.run_sync(is_exported):
+            delivery.load_for_export()
+            return
+        self._is_done = True
+        if self.exits:
+            await self._exit_once_delivered(participation, delivery)
+
+    async def _exit_once_delivered(
+        self, participation: Participation, delivery: Delivery | None
+    ) -> None:
+        lifecycle = participation.machine.lifecycle
+        while delivery and delivery.is_owed and self._failure is None:
+            await trio.sleep(_POLL_S)
+            if lifecycle.starts_again:  # an amendment may have extended the run
+                return
+        lifecycle.drain("the run has finished")
 
     def _fail(self, participation: Participation, error: NodeError) -> None:
         self._failure = error

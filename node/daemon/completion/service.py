@@ -43,7 +43,7 @@ _ASKED_MAX: Final = 64
 
 
 class Completion:
-    """Tells members whether this node needs them. It asks them only during `wait`."""
+    """Tells members whether this node needs them. It asks them only at the end."""
 
     name = SERVICE
 
@@ -51,6 +51,8 @@ class Completion:
         self._machine = participation.machine
         self._participation = participation
         self._is_collecting = False
+        self._has_passed = False
+        """Both barriers. This holds during the drain, when the mode no longer reports its end."""
         self._collected = ""
         """The hash of the model that was collected last."""
         self._reports: dict[PeerID, Report] = {}
@@ -72,6 +74,16 @@ class Completion:
     def is_finished(self) -> bool:
         """Whether this node's own training is over, with no amendment pending."""
         return bool(self._participation.progress().finished) and not self.is_amending
+
+    @property
+    def has_result(self) -> bool:
+        """Whether this node has finished, and has written any export that it is to write."""
+        return self._has_passed or (self.is_finished and not self._is_collecting)
+
+    async def is_needed(self) -> bool:
+        """Ask whether a connected member has yet to get its result."""
+        await self._ask_members()
+        return any(report.working or report.collecting for report in self._reports.values())
 
     @property
     def is_amending(self) -> bool:
@@ -104,6 +116,7 @@ class Completion:
             names = ", ".join(sorted(map(self._participation.names.name_of, awaited)))
             log.warning("no longer waiting for members that may lack the final model: %s", names)
         await self._wait_for_own_stage()
+        self._has_passed = True
 
     async def _wait_for_own_stage(self) -> None:
         """With a full disk, a stage's final state is only in its hosts' memory."""
@@ -157,7 +170,8 @@ class Completion:
     @property
     def _is_active(self) -> bool:
         lifecycle = self._machine.lifecycle
-        return lifecycle.takes_work and lifecycle.snapshot.state is not LifecycleState.PAUSED
+        is_paused = lifecycle.snapshot.state is LifecycleState.PAUSED
+        return lifecycle.takes_work and not (is_paused or self._machine.pausing.is_resting)
 
     def _new_barriers(self) -> Barriers:
         config = self._machine.config

@@ -41,6 +41,7 @@ _INHERITED: Final = (
     "float16",
     "generate",
     "generate_cache_mb",
+    "internet",
     "isolated_after_s",
     "log_level",
     "nice",

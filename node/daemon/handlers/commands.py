@@ -28,6 +28,7 @@ from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.logs import utc_text
 from murmura.node.machine.host.page_link import page_link
 from murmura.node.machine.p2pd.overlay import on_overlay, overlay_interfaces
+from murmura.node.machine.public_address import consent_text
 from murmura.protocols.bans import BAN_S
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode
@@ -142,6 +143,9 @@ class _Commands:
             "command": command.text(invite.to_text()),
             "join_command": command.short_text(invite.to_text()),
             "note": command.note or None,
+            "reach": replying.reach_of(invite),
+            "internet": self._machine.config.internet,
+            "internet_consent": consent_text(self._machine.config),
         }
 
     async def page(self, params: Params) -> dict[str, Any]:

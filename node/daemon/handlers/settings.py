@@ -65,6 +65,8 @@ class LiveSettings:
             check_fits(run, replace(self._config, **values))  # or the node could not start again
         store_changes(self._started, values)
         reloads = self._apply(values)
+        if "internet" in values:
+            await self._machine.network.find_addresses(self._machine.config)
         return await self._settings({}) | {"reloads": reloads}
 
     def _apply(self, values: Mapping[str, Any]) -> bool:

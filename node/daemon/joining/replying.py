@@ -6,7 +6,7 @@ import itertools
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
 import trio
 
@@ -14,12 +14,16 @@ from murmura.node.errors import ControlError
 from murmura.node.machine.host.logs import DISPLAY
 from murmura.node.machine.machine import Machine
 from murmura.node.machine.p2pd.addresses import in_order_of_reach, split_peer
+from murmura.node.machine.public_address import has_router_address
 from murmura.node.stored.run.membership import Membership
+from murmura.node.stored.team.store import Teams
 from murmura.protocols.addresses import is_open, is_public
 from murmura.protocols.codes import CodeError
 from murmura.protocols.ids import PeerID
+from murmura.protocols.invite import Invite
 from murmura.protocols.ports import PeerUnreachableError
-from murmura.protocols.reply_code import punch_targets, reply_code, reply_from_text
+from murmura.protocols.reply_code import ReplyCode, punch_targets, reply_code, reply_from_text
+from murmura.protocols.team.announcement import content_of
 
 log = logging.getLogger(__name__)
 
@@ -32,10 +36,19 @@ CONNECT_S: Final = 40.0
 _RETRY_S: Final = 2.0
 _USE_RELAY: Final = "start `murmura relay` on any reachable machine; see `murmura help connecting`"
 
+Reach: TypeAlias = Literal["anywhere", "with a reply", "local"]
+
+
+def reach_of(invite: Invite) -> Reach:
+    """Say from where an invite can be used. IPv6 does not count, since many homes lack it."""
+    if invite.relay or any(map(is_open, invite.addresses)):
+        return "anywhere"
+    return "with a reply" if has_router_address(invite.addresses) else "local"
+
 
 async def wait_to_be_dialled(machine: Machine, membership: Membership) -> None:
     """While this node is alone, keep its router open for the members that it knows."""
-    needs_advice = bool(membership.addresses)
+    needs_advice = bool(membership.addresses) and not machine.pausing.is_resting
     rounds = itertools.count(1)
     async with trio.open_nursery() as nursery:
         for turn in itertools.count():
@@ -44,14 +57,14 @@ async def wait_to_be_dialled(machine: Machine, membership: Membership) -> None:
             if await machine.host.peers():
                 needs_advice = False
                 continue
-            targets = punch_targets(membership.targets(machine.peer_id))
+            targets = punch_targets((*membership.targets(machine.peer_id), *membership.followers))
             is_behind_router = any(map(is_public, own)) and not any(map(is_open, own))
             if targets and is_behind_router and not await machine.network.direct_peers():
                 if next(rounds) % ROUNDS_PER_RESTART == 0:
                     machine.network.restart()
                 nursery.start_soon(_open_and_redial, machine, targets)
             if needs_advice and turn and own and not membership.first:
-                _advise(machine.peer_id, own, membership)
+                _advise(machine, own, membership)
                 needs_advice = False
 
 
@@ -60,28 +73,43 @@ async def _open_and_redial(machine: Machine, targets: Sequence[str]) -> None:
     machine.lifecycle.redial.set()
 
 
-def _advise(peer: PeerID, own: Sequence[str], membership: Membership) -> None:
+def _advise(machine: Machine, own: Sequence[str], membership: Membership) -> None:
     addresses = in_order_of_reach(split_peer(address)[1] for address in own)
-    code = reply_code(peer, addresses, membership.run_id, membership.run_key)
+    code = reply_code(machine.peer_id, addresses, membership.run_id, membership.run_key)
     log.warning(
-        "no member answers: the inviter's node is stopped, has moved, or is behind a router."
-        " Ask them to start it, or for a fresh invite; this node keeps trying"
+        "no member answers: the inviter's node is stopped, has moved, or is behind a router;"
+        " this node keeps trying"
     )
-    log.info("if their node is running, ask them to enter: murmura connect %s", code, extra=DISPLAY)
-    if not any(map(is_public, own)):
+    if _can_meet(own, membership.addresses):
         log.info(
-            "this code works only on the local network; for the internet, restart this node with"
-            " --public-ip IP or --stun HOST",
-            extra=DISPLAY,
+            "If it is running, send them this reply code: murmura connect %s", code, extra=DISPLAY
         )
-    if membership.relay is None:
-        log.info("if that fails, %s", _USE_RELAY, extra=DISPLAY)
+        if membership.relay is None:
+            log.info("If the code fails, ask them to %s.", _USE_RELAY, extra=DISPLAY)
+        return
+    if not has_router_address(membership.addresses):
+        step = "ask for a fresh invite from `murmura train DATA --internet`"
+    elif machine.config.internet or machine.config.stun:
+        step = f"ask them to {_USE_RELAY}"
+    else:
+        step = "press Ctrl-C, and use `murmura join INVITE --internet`"
+    log.info("If they are on another network, %s.", step, extra=DISPLAY)
+    log.info("On the same network, send them this: murmura connect %s", code, extra=DISPLAY)
+
+
+def _can_meet(joining: Sequence[str], inviting: Sequence[str]) -> bool:
+    """Tell whether a reply code may work between two networks."""
+
+    def families(addresses: Sequence[str]) -> set[str]:
+        return {address.split("/")[1] for address in addresses if is_public(address)}
+
+    return any(map(is_open, joining)) or bool(families(joining) & families(inviting))
 
 
 async def connect(machine: Machine, membership: Membership, text: str) -> PeerID:
     """Dial the author of a reply code, and return its ID. Raises ControlError."""
     try:
-        code = reply_from_text(text, membership.run_id, membership.run_key)
+        code = _opened(text, machine, membership)
     except CodeError as error:
         hint = "copy the whole code that the joining node prints"
         raise ControlError("bad-params", f"invalid reply code: {error}", hint) from error
@@ -91,7 +119,8 @@ async def connect(machine: Machine, membership: Membership, text: str) -> PeerID
         raise ControlError("bad-params", "this peer is banned", "see `murmura bans`")
     targets = punch_targets(code.addresses)
     ways = in_order_of_reach([*code.addresses, *targets])
-    advice = _advice(machine.host.addresses(), code.addresses)
+    has_asked = machine.config.internet or bool(machine.config.stun)
+    advice = _advice(machine.host.addresses(), code.addresses, has_asked=has_asked)
     with trio.move_on_after(CONNECT_S):
         is_connected = any(map(is_open, ways)) and await _dial(machine, code.peer, code.addresses)
         while not is_connected:
@@ -104,18 +133,27 @@ async def connect(machine: Machine, membership: Membership, text: str) -> PeerID
     raise ControlError("not-now", f"no connection to {code.peer.short} in {CONNECT_S:g} s", advice)
 
 
+def _opened(text: str, machine: Machine, membership: Membership) -> ReplyCode:
+    """A follower may reply to the invite of an earlier run of the team. Raises CodeError."""
+    team = Teams(machine.paths).of_run(membership.run_id)
+    for run in content_of(team.newest).runs if team else ():
+        with suppress(CodeError, OSError):
+            return reply_from_text(text, run, (machine.paths.run_dir(run) / "key").read_bytes())
+    return reply_from_text(text, membership.run_id, membership.run_key)
+
+
 async def _dial(machine: Machine, peer: PeerID, addresses: Sequence[str]) -> bool:
     with suppress(PeerUnreachableError, ValueError):
         return await machine.network.punch(peer, addresses, relays=False)
     return False
 
 
-def _advice(ours: Sequence[str], theirs: Sequence[str]) -> str:
-    if any(map(is_public, ours)) and any(map(is_public, theirs)):
+def _advice(ours: Sequence[str], theirs: Sequence[str], *, has_asked: bool) -> str:
+    """Name the one next step. With `has_asked`, this node has tried to learn its public address."""
+    if _can_meet(theirs, ours) or (has_asked and not has_router_address(ours)):
         return (
             f"if that node is still waiting, the routers allow no direct connection: {_USE_RELAY}"
         )
-    return (
-        "both nodes must know their public address: restart them with `murmura run --public-ip IP`,"
-        f" and exchange a new invite and code. Or {_USE_RELAY}"
-    )
+    if has_router_address(ours):
+        return "ask for a new code from `murmura join INVITE --internet`"
+    return "send a new invite from `murmura train DATA --internet` or `murmura run --internet`"

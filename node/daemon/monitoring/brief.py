@@ -14,13 +14,19 @@ from typing import Final
 
 import trio
 
+from murmura.node.daemon.completion.delivery import Delivery
+from murmura.node.daemon.joining.replying import reach_of
+from murmura.node.daemon.monitoring.pasted_codes import accept_codes
 from murmura.node.daemon.monitoring.terminal import PAUSE_MAX_S, member_problems, present_view
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.host.hints import complete_hints
 from murmura.node.machine.host.page_link import page_link
 from murmura.node.machine.host.screen import Screen
+from murmura.node.machine.public_address import maps_port
+from murmura.node.machine.reachability.reaching import MAPPED_S
 from murmura.node.modes import info_of
 from murmura.node.stored.status_view.figures import Figures
+from murmura.node.stored.status_view.notices import further_text
 from murmura.node.stored.status_view.view import StatusView
 from murmura.protocols.addresses import is_open
 from murmura.protocols.answers import Answers, answers_text, earlier_text
@@ -42,6 +48,8 @@ class Brief:
     greets: bool
     """False after the node has restarted itself."""
     invites: bool = False
+    prints_invite: bool = False
+    """Even without a terminal."""
     export: Path | None = None
     stays: bool = False
     details: Sequence[str] = ()
@@ -51,10 +59,14 @@ class Brief:
         """Draw until cancelled. A job calls `conclude` itself."""
         for line in self.details:
             log.info(line)
+        if self.greets and self.invites:
+            await _wait_for_mapping(participation)
         if self.greets:
             self.screen.say(*self._greeting(participation))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._draw, participation)
+            if self.invites and _has_keyboard():
+                nursery.start_soon(accept_codes, participation, self.screen)
             if not has_job:
                 while not participation.progress().finished:  # noqa: ASYNC110 - polls
                     await trio.sleep(_REDRAW_S)
@@ -66,6 +78,9 @@ class Brief:
         Args:
           saved_step: that of the export, if it is not the final model.
         """
+        delivery = participation.machine.services.find(Delivery)
+        if delivery and delivery.has_rested and not self.greets:
+            return  # the previous process has printed it
         progress = participation.progress()
         history = participation.checkpoints.best.history
         overfitting = Overfitting(participation.run, history, progress.answers)
@@ -118,7 +133,7 @@ class Brief:
         machine = participation.machine
         is_terminal = sys.stdout.isatty()
         if self.invites:
-            yield from _invitation(participation, is_terminal=is_terminal)
+            yield from _invitation(participation, shows_secret=is_terminal or self.prints_invite)
         if machine.config.page and (link := page_link(machine.paths.state_dir)):
             command = complete_hints("`murmura status --page` prints its link")
             yield f"Control page: {link if is_terminal else command}"
@@ -128,6 +143,7 @@ class Brief:
 
     async def _draw(self, participation: Participation) -> None:
         problems: list[str] = []
+        further = ""
         printed = ""
         due_s = -math.inf
         try:
@@ -138,6 +154,9 @@ class Brief:
                 known, problems = problems, member_problems(view)
                 for problem in (each for each in problems if each not in known):
                     self.screen.say(problem)
+                told, further = further, further_text(view.members)
+                if further and not (told or view.activity.is_finished):
+                    self.screen.say(f"{further}.")
                 line = complete_hints(progress_bar(view))
                 self.screen.show_status(line)
                 if not self.screen.redraws and line != printed and trio.current_time() >= due_s:
@@ -160,6 +179,8 @@ def _facts(view: StatusView) -> Iterator[str]:
     activity = view.activity
     figures = view.figures
     missing = sum(stage.is_missing for stage in view.stages)
+    is_isolated = activity.word == LifecycleState.ISOLATED
+    trains_alone = is_isolated and not (activity.waiting_for or activity.is_finished)
     if activity.word == LifecycleState.DRAINING:
         yield "saving"
     elif activity.word == LifecycleState.PAUSED:
@@ -170,7 +191,7 @@ def _facts(view: StatusView) -> Iterator[str]:
         yield f"waiting for {counted(missing, 'more machine')}"
     elif activity.word == "on standby":
         yield "on standby, since the others are faster without this machine"
-    elif activity.word != "training":
+    elif activity.word != "training" and not trains_alone:
         yield f"waiting for {activity.waiting_for}" if activity.waiting_for else activity.word
     elif figures.steps and (figures.step or 0) >= figures.steps:
         yield "scoring the model"
@@ -225,20 +246,39 @@ def usage_lines(run: RunSpec, export: Path | None, *, is_online: bool = False) -
         yield f"While {condition}, `murmura chat` answers through their stages, in little memory."
 
 
-def _invitation(participation: Participation, *, is_terminal: bool) -> Iterator[str]:
+def _invitation(participation: Participation, *, shows_secret: bool) -> Iterator[str]:
     invite = participation.membership.invite(participation.machine.host.addresses())
     join = participation.join_command()
-    is_reachable = invite.relay or any(map(is_open, invite.addresses))
-    where = "" if is_reachable else " in your network (elsewhere: `murmura help connecting`)"
-    if invite.is_secret and not is_terminal:
+    reach = reach_of(invite)
+    has_tried = participation.machine.config.internet
+    elsewhere = (
+        "a relay, see `murmura help connecting`" if has_tried else "`murmura train DATA --internet`"
+    )
+    where = f" in your network (elsewhere: {elsewhere})" if reach == "local" else ""
+    if invite.is_secret and not shows_secret:
         yield complete_hints(f"`murmura invite` prints the invite for machines{where}.")
         if join.data:
             yield f"They join with: {join.short_text('INVITE')}"
     else:
         yield f"Other machines{where} join with:"
         yield f"  {join.short_text(invite.to_text())}"
+    if reach == "with a reply":
+        how = "paste it here, and press Enter" if _has_keyboard() else "use `murmura connect CODE`"
+        yield complete_hints(f"A friend on another network then sends you a reply code: {how}.")
     audience = "private" if invite.is_secret else "public"
     yield f"The run is {audience}; {join.note}." if join.note else f"The run is {audience}."
+
+
+async def _wait_for_mapping(participation: Participation) -> None:
+    """With a mapped port in the invite, friends need no reply code."""
+    machine = participation.machine
+    with trio.move_on_after(MAPPED_S if maps_port(machine.config) else 0.0):
+        while not any(map(is_open, machine.host.addresses())):  # noqa: ASYNC110 - polls
+            await trio.sleep(_REDRAW_S)
+
+
+def _has_keyboard() -> bool:
+    return sys.stdin is not None and sys.stdin.isatty()
 
 
 def _as_typed(path: Path) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from contextlib import suppress
 from typing import Any, Final
@@ -14,12 +15,15 @@ from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.reachability.connections import LAST_PING_S
 from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
+from murmura.protocols.last_contacts import LastContacts
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.presence import PROBLEM_MAX, SERVICE, PresenceTable, SelfReport, Update
+from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.swarm.calls import CALL_FAILURES, Incoming
 from murmura.swarm.calls.endpoints import SHORT
 from murmura.swarm.calls.rpc import Rpc
+from murmura.swarm.state.sealed import read_record, write_sealed
 
 PRESENCE: Final = Rpc(SERVICE, plain(Update), EMPTY, timeout_s=20.0)
 WITHHELD: Final = "a problem, which `murmura status` explains on its machine"
@@ -27,6 +31,9 @@ _TICK_S: Final = 2.0
 _PAUSE_MAX_S: Final = 1e9
 _FAREWELL_S: Final = 3.0
 _FAREWELL_POLL_S: Final = 0.05
+_FILE: Final = "contacts.msgpack"
+_STORE_S: Final = 300.0
+"""After a crash, the stored times are this much too early at most."""
 _PATH: Final = re.compile(r"""(?<![\w/])~?/[^\s,;:'"`)]+""")
 
 
@@ -40,6 +47,12 @@ class Presence:
         self._participation = participation
         self.table = PresenceTable()
         self._endpoints = participation.run_endpoints(SHORT)
+        membership = participation.membership
+        self._path = membership.folder / _FILE
+        self._contacts = read_record(LastContacts, self._path, membership.run_id) or LastContacts()
+        self._stored_s = -math.inf
+        self._has_had_company = False
+        participation.names.learn({each.peer: each.name for each in self._contacts.contacts})
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         machine = self._machine
@@ -48,7 +61,7 @@ class Presence:
         async with trio.open_nursery() as nursery:
             while True:
                 self.table.connected(trio.current_time(), set(await machine.host.peers()))
-                machine.lifecycle.others_left = self.table.others_left
+                self._note_company()
                 self._send_updates(nursery)
                 peer = self.table.take_ping(trio.current_time())
                 if peer is not None and not machine.rates.is_exhausted:
@@ -56,8 +69,10 @@ class Presence:
                 await trio.sleep(_TICK_S)
 
     async def drain(self, deadline_s: float) -> None:
-        """Tell the members if this node leaves for good, so that the last one is not isolated."""
-        if not self._participation.is_leaving:
+        """Tell the members that this node stops. If it leaves for good, the last one is not isolated."""
+        if self._has_had_company:
+            self._store_contacts()
+        if self._machine.lifecycle.starts_again:
             return
         with trio.move_on_after(min(deadline_s, _FAREWELL_S)):
             async with trio.open_nursery() as nursery:
@@ -79,6 +94,14 @@ class Presence:
                 for peer, report in self.table.reports.items()
             ],
             "absent": [{"peer_id": str(peer)} for peer in self.table.absent],
+            "last_contacts": [
+                {
+                    "peer_id": str(contact.peer),
+                    "seconds_ago": max(0, round(unix_s() - contact.unix_s)),
+                    "may_be_further": self._has_invited and not contact.has_stopped,
+                }
+                for contact in self._contacts.without(self.table.reports)
+            ],
             "responding": self.table.responding,
             "others_left": self.table.others_left,
         }
@@ -86,8 +109,7 @@ class Presence:
     def own_report(self) -> SelfReport:
         participation = self._participation
         lifecycle = self._machine.lifecycle
-        has_left = participation.is_leaving and not (lifecycle.takes_work or lifecycle.starts_again)
-        state = LifecycleState.LEFT if has_left else lifecycle.snapshot.state
+        state = LifecycleState.LEFT if participation.has_left else lifecycle.snapshot.state
         skipped = participation.skip_reason and f"skipping this run: {participation.skip_reason}"
         problem = skipped or next(iter(unhealthy_reasons(participation)), "")
         run = participation.membership.spec
@@ -100,6 +122,31 @@ class Presence:
             problem=problem and (for_members(problem) if may_quote else WITHHELD),
             resumes_unix_s=None if left_s is None else _minute_after(left_s),
         )
+
+    @property
+    def _has_invited(self) -> bool:
+        """Whether the run began here: this node has neither an invite nor a bootstrap address."""
+        return not self._participation.membership.addresses
+
+    def _note_company(self) -> None:
+        """An inviter that resumes without its guests is no more isolated than it was before them."""
+        lifecycle = self._machine.lifecycle
+        self._has_had_company |= not self.table.is_alone
+        is_first = self._has_invited and not self._has_had_company
+        continues_alone = is_first and self._participation.progress().in_run
+        lifecycle.others_left = self.table.others_left or continues_alone
+        if continues_alone:
+            lifecycle.joined("continuing without the other members")
+        before = len(self._contacts.contacts)
+        self._contacts = self._contacts.updated(unix_s(), self.table.reports, self.table.left)
+        is_due = self.table.reports and trio.current_time() >= self._stored_s + _STORE_S
+        if is_due or len(self._contacts.contacts) != before:
+            self._store_contacts()
+
+    def _store_contacts(self) -> None:
+        self._stored_s = trio.current_time()
+        with suppress(OSError):
+            write_sealed(self._path, self._participation.membership.run_id, encode(self._contacts))
 
     def _send_updates(self, nursery: trio.Nursery) -> None:
         if self.table.is_alone:
@@ -122,7 +169,7 @@ class Presence:
     @PRESENCE.handler
     async def _answer(self, incoming: Incoming, update: Update) -> None:
         self.table.received(incoming.peer, update)
-        self._machine.lifecycle.others_left = self.table.others_left
+        self._note_company()
         if update.report:
             self._participation.names.learn({incoming.peer: update.report.name})
 

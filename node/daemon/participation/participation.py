@@ -12,12 +12,14 @@ from murmura.node.daemon.security.allowlist import Allowlist
 from murmura.node.daemon.security.evidence import EvidenceService
 from murmura.node.machine.machine import Machine
 from murmura.node.services import Trains
+from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.node.stored.history.timeline import Timeline
 from murmura.node.stored.run.begun import StartMarker
 from murmura.node.stored.run.join_command import JoinCommand, join_command
 from murmura.node.stored.run.membership import Membership
 from murmura.node.stored.run_file.file_places import with_model_folder
+from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.contributions.report import Report
 from murmura.protocols.frames import Limits
@@ -78,6 +80,22 @@ class Participation:
     def training(self) -> Trains | None:
         """The service that trains or helps, once it exists. It may be restarting."""
         return self.machine.services.training
+
+    @property
+    def has_left(self) -> bool:
+        """Whether `murmura leave` has succeeded, and the node is shutting down."""
+        lifecycle = self.machine.lifecycle
+        return self.is_leaving and not (lifecycle.takes_work or lifecycle.starts_again)
+
+    def amendments(self) -> Chain | None:
+        """Read the stored ones. Return None if the run is unknown, or has no owner."""
+        run = self.membership.original
+        if run is None or not run.security.owner_key:
+            return None
+        return Store(self.membership.folder, run).newest()
+
+    def owner_key(self) -> PeerID | None:
+        return chain.owner if (chain := self.amendments()) else None
 
     def progress(self) -> Progress:
         """The training progress; empty before training starts."""

@@ -16,11 +16,11 @@ from murmura.node.daemon.team.upcoming import UpcomingRuns
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.identity import verify_signature
 from murmura.node.machine.host.logs import DISPLAY
-from murmura.node.stored.amendments.store import Store, inherit_access
+from murmura.node.stored.amendments.store import inherit_access
 from murmura.node.stored.run.versions import read_version
 from murmura.node.stored.team.store import ADDRESSES_MAX, Entered, Queued, RunSettings, Team, Teams
 from murmura.node.stored.team.succession import succeeding_team
-from murmura.protocols.amendments.chain import BYTES_MAX, Chain, Signed
+from murmura.protocols.amendments.chain import BYTES_MAX, Signed
 from murmura.protocols.core import ContactsFound, Received, Send
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.formats import plain
@@ -83,7 +83,7 @@ class TeamService:
             membership.run_id,
             self._team.newest if self._team else None,
             follows=self._follows,
-            owner=self._owner,
+            owner=participation.owner_key,
             refuses=participation.allowlist.refuses,
             verify=verify_signature,
         )
@@ -96,7 +96,7 @@ class TeamService:
             limits=_LIMITS,
         )
         self._queued: tuple[Queued, ...] = ()
-        self._upcoming = UpcomingRuns(participation, lambda: self._queued, self._owner)
+        self._upcoming = UpcomingRuns(participation, lambda: self._queued, participation.owner_key)
         self._asking: set[PeerID] = set()
         self._skipped = (
             participation.skip_reason and f"skipping this run: {participation.skip_reason}"
@@ -122,6 +122,7 @@ class TeamService:
                 self._perform(effect)
             task_status.started()
             while True:
+                self._membership.followers = self._team.addresses if self._team else ()
                 peers = await self._contacts()
                 self._feed(ContactsFound(trio.current_time(), peers))
                 await trio.sleep(_LOOK_S)
@@ -255,7 +256,7 @@ class TeamService:
         if entry.interrupts != self._membership.run_id:
             await complete_run(self._participation)
         announcement = announcement_of(self._participation, entry, self._core.newest)
-        chain = self._amendments()
+        chain = self._participation.amendments()
         if chain is None or not entry.permit.is_from(chain.owner, verify_signature):
             raise ConfigError(f"the run {entry.name} was queued by a former owner")
         if self._read_queue() == entry:
@@ -328,15 +329,6 @@ class TeamService:
         """A node that has joined a later run with that run's invite learns the team's bans."""
         write = partial(inherit_access, self._membership.folder, announcement.access)
         self._participation.checkpoints.results.store_small("the team's bans", write)
-        chain = self._amendments()
+        chain = self._participation.amendments()
         if chain is None or not chain.entries:
             self._participation.allowlist.access = announcement.access
-
-    def _owner(self) -> PeerID | None:
-        return chain.owner if (chain := self._amendments()) else None
-
-    def _amendments(self) -> Chain | None:
-        run = self._membership.original
-        if run is None or not run.security.owner_key:
-            return None
-        return Store(self._membership.folder, run).newest()

@@ -120,6 +120,7 @@ class DhtDirectory:
         now_s: Callable[[], float],
         rng: random.Random,
         times: DirectoryTimes | None = None,
+        is_transport_up: Callable[[], bool] = lambda: True,
     ) -> None:
         self._p2pd_socket = p2pd_socket
         self._runtime_dir = runtime_dir
@@ -129,6 +130,7 @@ class DhtDirectory:
         self._peers = peers
         self._now_s = now_s
         self._rng = rng
+        self._is_transport_up = is_transport_up
         self._times = times or DirectoryTimes()
         self._announcements: dict[str, _Announcement] = {}
         self._cache = RecordCache()
@@ -373,7 +375,8 @@ class DhtDirectory:
             met = await link.ask(Meet(peers=tuple(chosen)), Met, self._times.meet_s)
             statistics = await link.ask(AskStatistics(), Statistics, self._times.store_s)
         except DhtProcessError as error:
-            if not self._restart_now.is_set():
+            is_replaced = self._restart_now.is_set() or link is not self._link
+            if self._is_transport_up() and not is_replaced:
                 log.warning("dht process abandoned: %s", error)
             link.give_up()
             return _Met.NOBODY

@@ -29,6 +29,7 @@ CHANGEABLE: Final = (
     "traffic_gb_month",
     "threads",
     "memory_max_mb",
+    "internet",
 )
 
 

@@ -146,15 +146,19 @@ class NodeConfig:
     public_ip: Annotated[str, Size(0, 64)] = ""
     """The router's public IPv4 address, for invites and reply codes."""
     stun: Annotated[str, Size(0, 256)] = ""
-    """A STUN server to ask for that address at startup. Empty: none is contacted."""
+    """A STUN server to ask for that address at startup. Empty: none, except with `internet`."""
     port_map: bool = False
     """Ask the router for a port that others can dial (UPnP, NAT-PMP). It needs the user's consent."""
+    internet: bool = False
+    """Meet members in other homes. Implies `port_map`, and stun.cloudflare.com unless `stun` is set."""
     isolated_after_s: Annotated[float, Range(1.0, 3600.0)] = 30.0
     """Seconds without a peer before the node reports that it is isolated and dials all known peers."""
     drain_s: Annotated[float, Range(1.0, 3600.0)] = 20.0
     """Spot machines and Kubernetes give 25 to 30 s in all; 5 s stay for saving and leaving."""
     finish_wait_s: Annotated[float, Range(0.0, 604_800.0)] = 600.0
     """How long a node that leaves a finished run waits for members to finish, and then to export."""
+    deliver: bool = False
+    """Keep a finished model ready for its absent owner; a job without a terminal, for `finish_wait_s`."""
     stall_timeout_s: Annotated[float, Range(1.0, 86_400.0)] = 180.0
     """Liveness fails when a computation makes no progress (a layer, a tensor, a chunk) for this long."""
     notices: Literal["auto", "off", "aws", "gcp", "azure"] = "auto"

@@ -20,7 +20,7 @@ from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.files import Writer, write_atomically
 from murmura.node.machine.host.limits import usage
-from murmura.node.machine.host.logs import DISPLAY, utc_text
+from murmura.node.machine.host.logs import DETAIL, DISPLAY, utc_text
 from murmura.node.machine.host.other_programs import (
     are_others_hidden,
     others_gpu_mb,
@@ -72,6 +72,8 @@ class PausingService:
             battery=config.schedule_on_battery,
         )
         self._because: str | None = None
+        self._rest = ""
+        self._ignores_hours = False
         self._looked: tuple[float, float, float] | None = None
         """The last load sample: its time, the machine's CPU seconds, and our own CPU seconds."""
         self.hand_over_s = max(HAND_OVER_S, config.drain_s)
@@ -101,13 +103,15 @@ class PausingService:
     def status(self) -> dict[str, Any]:
         until = self._core.kept.until_unix_s
         needs_resume = self._core.kept.asked and until is None
+        has_end = self._because not in (None, self._rest) and not needs_resume
         now_s = unix_s()
         return {
             "paused": self._because is not None,
             "reason": self._because,
             "until": utc_text(until) if until is not None else None,
             "needs_resume": needs_resume,
-            "seconds_left": self._seconds_left() if self._because and not needs_resume else None,
+            "seconds_left": self._seconds_left() if has_end else None,
+            "is_resting": self._because == self._rest,
             "is_manual": self._core.kept.asked,
             "outside_hours": self._allowed_unix_s(now_s) > now_s,
             "hours_waived": self._core.kept.waived_until_unix_s is not None,
@@ -136,6 +140,20 @@ class PausingService:
         """Resume, and ignore the hours until they next begin."""
         self._core.waive_hours(self._allowed_unix_s(unix_s()))
         return self.resume()
+
+    @property
+    def is_resting(self) -> bool:
+        return bool(self._rest)
+
+    def rest(self, reason: str) -> None:
+        """Pause until `wake`. Unlike an operator's pause, this is not stored."""
+        self._rest = reason
+        if self._rivals is not None:
+            self._look()
+
+    def wake(self, *, at_any_hour: bool = False) -> None:
+        self._ignores_hours = at_any_hour
+        self.rest("")
 
     def configure(self, config: NodeConfig) -> None:
         """Apply a changed schedule and allowance."""
@@ -205,6 +223,8 @@ class PausingService:
                 others_cores=self._others_cores(),
                 on_battery=on_battery(),
                 rival=self._rival,
+                rest=self._rest,
+                ignores_hours=self._ignores_hours,
                 is_allowance_used=bool(self._allowance and self._allowance.count(unix_s())),
             )
         )
@@ -212,9 +232,8 @@ class PausingService:
             self._writer(self._write)
         if because != self._because:
             self._because = because
-            log.info(
-                "paused: %s" if because else "no longer paused%s", because or "", extra=DISPLAY
-            )
+            extra = DETAIL if self._rest or self._ignores_hours else DISPLAY
+            log.info("paused: %s" if because else "no longer paused%s", because or "", extra=extra)
         if had_rival and not self._core.rival and self._lifecycle.takes_work and not self.embedded:
             # The free memory is measured once per process, and the rival has lowered it.
             self._lifecycle.drain_to_restart(

@@ -300,6 +300,16 @@ class P2pdHost:
             )
             self.restart()
 
+    def map_port(self, *, wanted: bool) -> None:
+        """Start or stop asking the router for a port. A change restarts p2pd."""
+        if wanted != self._options.nat_port_map:
+            self._options = dataclasses.replace(self._options, nat_port_map=wanted)
+            self.restart()
+
+    @property
+    def is_up(self) -> bool:
+        return self._up.is_set()
+
     def restart(self) -> None:
         """Restart p2pd, which also clears its record of failed dials. Requests wait meanwhile."""
         if self._process is not None and self._up.is_set():

@@ -11,6 +11,7 @@ from typing import Any, Final
 import trio
 
 from murmura.node.machine.machine import Machine
+from murmura.node.machine.public_address import maps_port
 from murmura.node.machine.reachability.introducer import DirectPeers
 from murmura.node.machine.reachability.rpcs import REACH
 from murmura.protocols.addresses import host_of, is_open, is_public
@@ -48,7 +49,7 @@ class Reaching:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Request dial-backs periodically until cancelled."""
         task_status.started()
-        pause_s = MAPPED_S if self._machine.config.port_map else ASK_FIRST_S
+        pause_s = MAPPED_S if maps_port(self._machine.config) else ASK_FIRST_S
         while True:
             await trio.sleep(pause_s * self._machine.rng.uniform(0.8, 1.2))
             await self.ask_members()
@@ -143,7 +144,7 @@ def tcp_ports(addresses: Iterable[str]) -> tuple[int, ...]:
 
 def _is_mapped(machine: Machine) -> bool:
     """Return whether we are reached at a router's address: announced, but on no local interface."""
-    if not machine.config.port_map or machine.config.announce:
+    if not maps_port(machine.config) or machine.config.announce:
         return False
     hosts = [host_of(address) for address in machine.host.addresses() if is_open(address)]
     return any(host is not None and not _is_ours(str(host)) for host in hosts)

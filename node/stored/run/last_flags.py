@@ -44,6 +44,7 @@ _OF_ONE_START: Final = (
     "log_level",
     "log_format",
     "share_text",  # publishing a text takes consent each time
+    "deliver",
     "checkpoints",
     "train",
     "host",

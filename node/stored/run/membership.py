@@ -75,6 +75,8 @@ class Membership:
     """Set while a join is unconfirmed."""
 
     _original: RunSpec | None = None
+    followers: tuple[str, ...] = ()
+    """Addresses from the team's earlier runs, whose members have yet to learn of this one."""
 
     @property
     def run(self) -> RunSpec:

@@ -112,7 +112,7 @@ def _reason(report: Status) -> str:
     reason = pausing.get("reason") or reason
     if (left_s := pausing.get("seconds_left")) is not None:
         return f"{reason}; resumes in {duration(left_s)}"
-    if "needs_resume" not in pausing:  # an earlier daemon
+    if pausing.get("is_resting") or "needs_resume" not in pausing:  # an earlier daemon lacks it
         return reason
     end = "`murmura resume` ends the pause" if pausing["needs_resume"] else "resumes after that"
     return f"{reason}; {end}"

@@ -12,6 +12,8 @@ from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.shown import counted, duration
 
 _NAMED_MAX: Final = 8
+_RESTART_S: Final = 30.0
+"""A shorter absence may be a restart of either node."""
 _SKEW_MIN_S: Final = 0.5
 _COMMAND_OR_SHORT_ID: Final = re.compile(r"`[^`]*`|\b\w{8}\b")
 
@@ -30,6 +32,14 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Away:
+    peer_id: str
+    label: str
+    """The name, and the time since the last contact."""
+    may_be_further: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Members:
     own_id: str
     others: tuple[Member, ...]
@@ -37,6 +47,8 @@ class Members:
     """The IDs of peers that have left or died. A mode may list them for minutes."""
     names: dict[str, str]
     summary: str
+    away: tuple[Away, ...] = ()
+    """The absent members that may return, the most recent first."""
 
     def name_of(self, peer: str) -> str:
         return name_of(peer, self.names)
@@ -80,7 +92,20 @@ def members_of(report: Status) -> Members:
 
     others = tuple(map(member, by_name({*listed, *reports} - {own_id, *absent}, names)))
     summary = ", ".join([names[own_id], *_company(report, others), *_skew(report)])
-    return Members(own_id=own_id, others=others, absent=absent, names=names, summary=summary)
+    away = tuple(_away(row, names) for row in presence.get("last_contacts", ()))
+    return Members(
+        own_id=own_id, others=others, absent=absent, names=names, summary=summary, away=away
+    )
+
+
+def _away(row: Status, names: Mapping[str, str]) -> Away:
+    seconds = row["seconds_ago"]
+    ago = duration(60 * (seconds // 60)) if seconds >= 60 else "under a minute"
+    return Away(
+        peer_id=row["peer_id"],
+        label=f"{name_of(row['peer_id'], names)} (last contact {ago} ago)",
+        may_be_further=row["may_be_further"] and seconds >= _RESTART_S,
+    )
 
 
 def _pause(reported: Status) -> str:

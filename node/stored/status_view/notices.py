@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import groupby
-from typing import Literal
+from typing import Final, Literal
 
-from murmura.node.stored.status_view.members import Members
+from murmura.node.stored.status_view.members import Away, Members
 from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
 from murmura.protocols.reach import NO_WAY_IN
-from murmura.protocols.shown import counted
+from murmura.protocols.shown import counted, listed
+
+_FURTHER_MAX: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,8 +34,10 @@ def notices_of(report: Status, members: Members) -> Iterator[Notice]:
         yield Notice("problem", members.named(problem))
     is_settled = report["network"]["peers"] or service_of(report, "presence").get("others_left")
     if not (report["healthy"] and is_settled):
-        for failure in failed_dials(service_of(report, "joining")):
+        for failure in dict.fromkeys(failed_dials(service_of(report, "joining"), members.away)):
             yield Notice("address", failure)
+    if not section_of(report).get("finished") and (further := further_text(members)):
+        yield Notice("warning", further)
     for warning in filter(None, _warnings(report)):
         yield Notice("warning", members.named(warning))
     for member in members.others:
@@ -54,10 +58,24 @@ def abridged(notices: Iterable[Notice], most: int) -> Iterator[Notice]:
         yield from found
 
 
-def failed_dials(service: Section) -> Iterator[str]:
+def further_text(members: Members) -> str:
+    """Tell an inviter who may have trained on without it."""
+    if members.others or not (
+        labels := [each.label for each in members.away if each.may_be_further]
+    ):
+        return ""
+    return (
+        f"{listed(labels[:_FURTHER_MAX])} may have trained further;"
+        " this node catches up once theirs is running and connects"
+    )
+
+
+def failed_dials(service: Section, away: Iterable[Away] = ()) -> Iterator[str]:
+    labels = {each.peer_id: each.label for each in away}
     for dialled in service.get("dialled", ()):
         if not dialled["ok"]:
-            yield f"{dialled['address']}: {dialled['reason']}"
+            who = labels.get(dialled["address"].rpartition("/")[2], dialled["address"])
+            yield f"{who}: {dialled['reason']}"
 
 
 def _warnings(report: Status) -> Iterator[str | None]:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import click
 
 from murmura.node.commands.cli.chosen_node import ChosenNode
 from murmura.node.commands.cli.options import json_option, node_options, print_json
-from murmura.node.commands.doctor.from_outside import only_at_home, what_to_do
+from murmura.node.commands.doctor.from_outside import only_at_home
 from murmura.protocols.addresses import host_of, is_public
 
 
@@ -42,14 +44,24 @@ def command(*, as_json: bool, node: ChosenNode) -> None:
             "The invite has loopback addresses only, so it works only on this machine; see `murmura run --listen` and `murmura run --announce`.",
             err=True,
         )
+    elif answer.get("reach") == "with a reply":
+        click.echo(
+            "A friend on another network sends back a code for `murmura connect CODE`.", err=True
+        )
     elif only_at_home(answer["addresses"]):
         overlay = answer.get("overlay_addresses")
         also = f" and on the overlay network of {host_of(overlay[0])}" if overlay else ""
         click.echo(
             f"{_limitation(answer['addresses'])} only on this local network{also}."
-            f" To accept other peers, {what_to_do(answer['addresses'])}.",
+            f" For friends elsewhere, {_next_step(answer)}.",
             err=True,
         )
+
+
+def _next_step(answer: dict[str, Any]) -> str:
+    if answer.get("internet") is False:
+        return "use `murmura config set internet true`, which allows STUN and a port mapping"
+    return "see `murmura help connecting`"
 
 
 def _limitation(addresses: list[str]) -> str:

@@ -13,6 +13,7 @@ from murmura.node.commands.cli.commands.run import Launcher, selected_run, with_
 from murmura.node.commands.cli.commands.service import read_typed_invite, start_service
 from murmura.node.commands.cli.consent import choice_of, confirm_data
 from murmura.node.commands.cli.grouped import GroupedCommand, GroupedOption
+from murmura.node.commands.cli.internet import settled_for_guest
 from murmura.node.commands.cli.options import can_ask
 from murmura.node.commands.cli.setting_options import (
     END,
@@ -91,6 +92,8 @@ def command(
             "--output is for one run here, so it excludes --service and --follow"
         )
     effective = defaulting(load_settings(flags, config_file), page=True)
+    if not stay:
+        effective = defaulting(effective, deliver=True)
     screen = Screen(may_redraw=not is_log_wanted(effective))
     launcher = Launcher.current()
     job = Job.as_typed(output, exits=not stay, saves_better=True)
@@ -145,7 +148,9 @@ def _agreed(
         choice = later if later and later.spec else choice
     folder = effective.paths.run_dir(choice.run_id)
     unconfirmed = folder / UNCONFIRMED
-    if choice.spec is not None and not unconfirmed.exists():
+    resumes = choice.spec is not None and not unconfirmed.exists()
+    effective = settled_for_guest(effective, asks=offer.asks and not resumes)
+    if resumes:
         effective = with_last_start(effective, choice.run_id)
         flags = restored_flags(effective)
         screen.say(shown(f"Resuming the run {choice.title}{flags and f', with {flags}'}."))

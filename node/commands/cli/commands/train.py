@@ -12,8 +12,9 @@ from murmura.node.commands.cli.changed_run import Stored
 from murmura.node.commands.cli.commands import new
 from murmura.node.commands.cli.commands.run import Launcher, selected_run
 from murmura.node.commands.cli.grouped import GroupedCommand, GroupedOption
+from murmura.node.commands.cli.internet import settled_for_owner
 from murmura.node.commands.cli.next_version import Command, Decision, decide
-from murmura.node.commands.cli.options import confirming
+from murmura.node.commands.cli.options import can_ask, confirming
 from murmura.node.commands.cli.setting_options import (
     END,
     RESTARTS,
@@ -87,7 +88,14 @@ _SUMMARY: Final = {
     metavar="NAME",
     help="Name shown to peers instead of this node's ID, e.g. attic.",
 )
-@setting_options(without=(*_CHOICES, "join", "run", "follow", "data"))
+@click.option(
+    "--print-invite",
+    cls=GroupedOption,
+    heading="Common options",
+    is_flag=True,
+    help="Print the secret invite even without a terminal, as in a notebook.",
+)
+@setting_options(without=(*_CHOICES, "join", "run", "follow", "data", "deliver"))
 @click.option(
     "--start-over",
     cls=GroupedOption,
@@ -103,6 +111,7 @@ def command(
     stay: bool,
     node_name: str | None,
     start_over: bool,
+    print_invite: bool = False,
     config_file: str | None,
     **flags: Any,
 ) -> None:
@@ -159,10 +168,12 @@ def command(
             return
         lines = [f"Resuming {stored}."] if stored else digest(run, choices.model, report)
         screen.say(*(complete_hints(shown(line)) for line in lines))
+        effective = settled_for_owner(effective, asks=can_ask())
     brief = Brief(
         screen=screen,
         greets=not is_restart,
         invites=True,
+        prints_invite=print_invite,
         export=job.export,
         stays=stay,
         details=report,

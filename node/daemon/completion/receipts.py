@@ -1,0 +1,101 @@
+"""The owner's side of `protocols.delivery`."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any, Final
+
+import trio
+
+from murmura.node.daemon.completion.service import Completion
+from murmura.node.daemon.participation.participation import Participation
+from murmura.node.errors import NodeError
+from murmura.node.stored.amendments.keys import keys_in
+from murmura.protocols.delivery import SERVICE, Receipt, claim
+from murmura.protocols.formats import EMPTY, plain
+from murmura.protocols.ids import PeerID
+from murmura.swarm.calls import CALL_FAILURES
+from murmura.swarm.calls.rpc import Rpc
+from murmura.swarm.state.final import revision_of
+
+DELIVERY: Final = Rpc(SERVICE, plain(Receipt), EMPTY, timeout_s=10.0)
+_LOOK_S: Final = 2.0
+_RETRY_MAX_S: Final = 120.0
+"""Earlier releases lack the service."""
+_FAREWELL_S: Final = 3.0
+
+
+class Receipts:
+    """Service that tells the members whether the owner has the result. It ends on other nodes."""
+
+    name = "receipts"
+
+    def __init__(self, participation: Participation, completion: Completion) -> None:
+        self._participation = participation
+        self._machine = participation.machine
+        self._completion = completion
+        self._proof = b""
+        self._has_result = False
+        self._sent: dict[PeerID, Receipt] = {}
+        self._connected: set[PeerID] = set()
+        self._informed: set[PeerID] = set()
+        """The peers for which `_inform` is running."""
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        task_status.started()
+        await self._participation.joining.run_known.wait()
+        if self._machine.config.train:
+            with suppress(NodeError):  # the commands that need a key report a damaged one
+                self._proof = self._sign()
+        async with trio.open_nursery() as nursery:
+            while self._proof:
+                self._connected = set(await self._machine.host.peers())
+                for peer in sorted(self._connected - self._informed):
+                    self._informed.add(peer)
+                    nursery.start_soon(self._inform, peer)
+                await trio.sleep(_LOOK_S)
+
+    async def drain(self, deadline_s: float) -> None:
+        """A job may exit as soon as it has its result."""
+        with trio.move_on_after(min(deadline_s, _FAREWELL_S)):
+            async with trio.open_nursery() as nursery:
+                for peer in sorted(self._informed):
+                    nursery.start_soon(self._send, peer)
+
+    def status(self) -> dict[str, Any]:
+        return {}
+
+    def _sign(self) -> bytes:
+        membership = self._participation.membership
+        owner = self._participation.owner_key()
+        key = keys_in(self._machine.paths.state_dir).get(owner) if owner else None
+        return key.sign(claim(membership.run_id, self._machine.peer_id)) if key else b""
+
+    def _receipt(self) -> Receipt:
+        participation = self._participation
+        self._has_result |= self._completion.has_result
+        return Receipt(
+            proof=self._proof,
+            revision=revision_of(participation.run) if self._has_result else b"",
+            has_left=participation.has_left,
+        )
+
+    async def _inform(self, peer: PeerID) -> None:
+        """Keep a member up to date for as long as it is connected."""
+        pause_s = _LOOK_S
+        try:
+            while peer in self._connected:
+                pause_s = _LOOK_S if await self._send(peer) else min(2 * pause_s, _RETRY_MAX_S)
+                await trio.sleep(pause_s)
+        finally:
+            self._informed.discard(peer)
+            self._sent.pop(peer, None)
+
+    async def _send(self, peer: PeerID) -> bool:
+        if self._sent.get(peer) != (receipt := self._receipt()):
+            try:
+                await DELIVERY.ask(self._participation.caller, peer, receipt)
+            except CALL_FAILURES:
+                return False
+            self._sent[peer] = receipt
+        return True
