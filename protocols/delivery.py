@@ -45,7 +45,7 @@ class DeliveryRecord:
     owner: PeerID | None = None
     """The owner's node; None if it has not been heard from, or has left."""
     received: bytes = b""
-    """The revision in its last receipt."""
+    """The last revision whose result it has confirmed."""
     finished: bytes = b""
     """The revision whose result is on this member's disk."""
 

@@ -46,6 +46,10 @@ class Group:
         """Members that an event is stopping or starting."""
         self.to_undo: list[tuple[Node, str]] = []
         """The commands that end an exclusion."""
+        self.delivers = False
+        """Members pass `--deliver`, which `murmura join` implies."""
+        self.is_revised = False
+        """The job's next version has begun, for which there is no undisturbed run."""
         self.has_lost_disk = False
         self.forcing = Forcing(self.findings)
         self.short_of_room: set[object] = set()
@@ -149,6 +153,11 @@ class Group:
         if node in self.stopped():
             node.start(f"{line.replace('--exit-when-done', '') if stays else line} {flags}")
 
+    def change_command(self, node: Node, old: str, new: str) -> None:
+        """Start a stopped member with other flags, from now on."""
+        self._lines[node] = self._lines[node].replace(old, new)
+        self.bring_back(node)
+
     def remove(self, node: Node) -> None:
         """Delete all files of a stopped member."""
         self.members.remove(node)
@@ -219,6 +228,8 @@ class Group:
         flags = f"--data {self.run.write_data(node)}" if has_corpus else ""
         if node.name == self._two_devices:
             flags += " --device cpu,cpu"
+        if self.delivers and node is not self.founder:
+            flags += " --deliver"
         if self.setup == "job":
             return f"{flags} --export {self.job_export(node)} --exit-when-done"
         return f"{flags} --follow" if self.setup == "team" else flags

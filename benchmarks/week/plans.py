@@ -19,6 +19,7 @@ from testkit.world.kinds import KINDS
 
 MODES: Final = tuple(dict.fromkeys(kind.mode for kind in KINDS.values()))
 STORED: Final = Path(__file__).parent / "stored"
+_IN_NEXT_VERSION: Final = ("kill", "stop", "sleep", "pause", "partition", "full_disk", "extend")
 _TWO_DEVICES: Final = ("", "", "", "a", "b")
 
 
@@ -51,6 +52,10 @@ class Plan:
     """Before the first pair, most machines die together and are replaced by empty ones."""
     is_unattended: bool = False
     """The run has `--failover`, so that failover gets no command."""
+    has_late_owner: bool = False
+    """After the first pair, the owner stays away until the others have finished."""
+    in_next_version: tuple[Pair, ...] = ()
+    """If any, the owner's `murmura train` is repeated with edited data at the end of the week."""
 
     @property
     def verbs(self) -> tuple[str, str]:
@@ -66,8 +71,8 @@ def plan_of(seed: int) -> Plan:
     if not path.exists():
         return _draw(seed)
     fields = json.loads(path.read_text())
-    for name in ("in_training", "after_the_end"):
-        fields[name] = tuple(Pair(**pair) for pair in fields[name])
+    for name in ("in_training", "after_the_end", "in_next_version"):
+        fields[name] = tuple(Pair(**pair) for pair in fields.get(name, ()))
     return Plan(**fields)
 
 
@@ -102,7 +107,7 @@ def _draw(seed: int) -> Plan:
         _TWO_DEVICES[turn % len(_TWO_DEVICES)] if info_of(MODES[mode]).node_per_device else ""
     )
     has_questions = MODES[mode] == "pipeline" and turn % 5 in (2, 3)
-    return Plan(
+    plan = Plan(
         kind,
         setup,
         in_training,
@@ -113,4 +118,9 @@ def _draw(seed: int) -> Plan:
         uses_join=turn % 7 in (3, 4),
         has_failover=progress < 0.9 and rng.random() < 0.4,
         is_unattended=rng.random() < 0.4,
+        has_late_owner=setup == "job" and progress < 0.9 and rng.random() < 0.6,
     )
+    if replace(plan, uses_join=True).verbs[0] != "train" or rng.random() < 0.5:
+        return plan
+    first, second = rng.choices(_IN_NEXT_VERSION, k=2)
+    return replace(plan, uses_join=True, in_next_version=(Pair(first, second),))

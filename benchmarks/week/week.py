@@ -21,6 +21,8 @@ from benchmarks.week.exemptions import Exemption
 from benchmarks.week.failover import play_failover
 from benchmarks.week.findings import Findings
 from benchmarks.week.group import Group
+from benchmarks.week.late_owner import play_late_owner
+from benchmarks.week.next_version import start_next_version
 from benchmarks.week.plans import Pair, Plan
 from murmura.node.stored.runs import stored_runs
 from testkit.world.kinds import KINDS
@@ -83,6 +85,7 @@ class _Week:
         plan = self._plan
         group = self._group
         group.founder.verb, group.joining_verb = plan.verbs
+        group.delivers = plan.has_late_owner
         await group.start()
         for _ in group.run.kind.speeds[len(group.members) :]:
             await trio.sleep(_LATE_S)
@@ -96,6 +99,8 @@ class _Week:
             await self._play_pair(pair)
             await self._repair()
             await trio.sleep(group.rng.uniform(0.0, 15.0))
+            if plan.has_late_owner and pair is plan.in_training[0]:
+                await play_late_owner(Scene(group, self._observer))
         await self._finish()
         for pair in plan.after_the_end:
             await self._play_pair(pair)
@@ -106,6 +111,22 @@ class _Week:
             await self._repair()
             await self._finish()
         await self._check_first_run()
+        if plan.in_next_version and group.owner is group.founder:
+            await self._play_next_version()
+
+    async def _play_next_version(self) -> None:
+        group = self._group
+        first = run_of(group.owner)
+        assert first is not None
+        await start_next_version(Scene(group, self._observer))
+        await self._world.until(lambda: group.owner.run)
+        for pair in self._plan.in_next_version:
+            await self._play_pair(pair)
+            await self._repair()
+        await self._finish()
+        if (second := run_of(group.owner)) is None or second.run_id == first.run_id:
+            self._findings.fail("unfinished", "the edited data has not been trained")
+        await self._observer.results.check_earlier_run(group.owner, first, f"{first.name}@1")
 
     def _has_progressed(self, node: Node) -> bool:
         return node.step >= self._plan.progress * (node.progress.steps or 1) or node.exit_code == 0

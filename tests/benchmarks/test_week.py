@@ -73,6 +73,7 @@ def test_every_command_that_changes_a_run_has_an_event():
 def test_the_default_seeds_draw_every_event_and_kind():
     assert drawn(DEFAULT_PLANS) == set(EVENTS)
     assert {plan.kind for plan in DEFAULT_PLANS} == set(KINDS)
+    assert any(plan.in_next_version for plan in DEFAULT_PLANS)
 
 
 @pytest.mark.parametrize("mode", sorted(MODES))
@@ -83,6 +84,7 @@ def test_every_mode_meets_every_setup_and_ordinary_event(mode):
     faults = "faulty_host wrong_clock clock_jump broken_link damaged_files"
     assert drawn(plans) >= {*ordinary.split(), *faults.split()}
     assert {plan.is_unattended for plan in plans if plan.has_failover} == {True, False}
+    assert any(plan.has_late_owner for plan in plans)
 
 
 def test_a_stored_week_outlasts_a_change_of_the_generator(tmp_path, monkeypatch):

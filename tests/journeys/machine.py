@@ -22,6 +22,8 @@ class Machine:
     def __init__(self, home, bin_dir):
         self.home = home
         self.terminals = []
+        self.prefix = ""
+        """Runs each command, for example in a network namespace."""
         self.environment = {
             "HOME": str(home),
             "PATH": f"{bin_dir}:{os.defpath}",
@@ -37,7 +39,7 @@ class Machine:
 
     def attempt(self, command):
         return subprocess.run(
-            f"exec {command}",
+            f"exec {self.prefix} {command}",
             shell=True,
             cwd=self.home,
             env=self.environment,
@@ -79,8 +81,9 @@ class Terminal:
         ours, theirs = pty.openpty()
         termios.tcsetwinsize(theirs, (24, 80))
         # A test run in the background of a shell inherits an ignored SIGINT.
+        # Opening the terminal makes it the controlling one of the new session.
         self._process = subprocess.Popen(
-            f"exec env --default-signal=INT {command}",
+            f"exec <>{os.ttyname(theirs)}; exec env --default-signal=INT {machine.prefix} {command}",
             shell=True,
             cwd=machine.home,
             env=machine.environment,

@@ -64,7 +64,7 @@ def reference_of(kind: str) -> Reference:
 async def record_models(group: Group, run: RunSpec | None, export: Path | None) -> None:
     """Score the owner's final export of the first run. Authors may have withdrawn all experts."""
     findings = group.findings
-    if run is None or export is None or run.name != group.run.name:
+    if run is None or export is None or run.name != group.run.name or group.is_revised:
         return
     sha256 = model_hash(export)
     if any(model.sha256 == sha256 for model in findings.models):

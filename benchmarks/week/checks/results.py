@@ -141,10 +141,10 @@ class Results:
                 if (node, revision_of(run)) in self._finishers or run.mode in SPLIT_MODES:
                     self._compare(run, self._group.job_export(node))
 
-    async def check_earlier_run(self, node: Node, run: RunSpec) -> None:
+    async def check_earlier_run(self, node: Node, run: RunSpec, name: str = "") -> None:
         """A team's owner keeps the model of a run that the next one has followed."""
         path = node.files / f"export-{next(self._numbers)}"
-        command = await node.murmura(f"export {run.name} {path}")
+        command = await node.murmura(f"export {name or run.name} {path}")
         if command.code != 0 or _NOT_FINAL.search(command.stderr):
             self._findings.fail("failed_exports", f"{node} lacks the earlier model: {command}")
         else:

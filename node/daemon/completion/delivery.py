@@ -120,8 +120,10 @@ class Delivery:
 
     def _is_stored(self) -> bool:
         run = self._participation.run
-        is_finished = self._record.finished == revision_of(run)
-        return is_finished and read_final(self._path.parent, run) is not None
+        if self._record.finished != revision_of(run):
+            return False
+        serves_from_disk = bool(info_of(run.mode).duty)
+        return serves_from_disk or read_final(self._path.parent, run) is not None
 
     async def _follow(self, waiting: Waiting) -> None:
         is_needed = self.is_owed and await self._completion.is_needed()
@@ -196,7 +198,8 @@ class Delivery:
             # This node may lack the run, or the amendment that names a new owner.
             raise Refusal("not-here", "this node does not know that owner key")
         owner = None if receipt.has_left else incoming.peer
-        self._store(replace(self._record, owner=owner, received=receipt.revision))
+        received = receipt.revision or self._record.received  # the owner may have two nodes
+        self._store(replace(self._record, owner=owner, received=received))
 
     def _store(self, record: DeliveryRecord) -> None:
         if record != self._record:

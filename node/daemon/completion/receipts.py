@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
+from collections.abc import Iterator
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 import trio
@@ -10,7 +13,8 @@ import trio
 from murmura.node.daemon.completion.service import Completion
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.errors import NodeError
-from murmura.node.stored.amendments.keys import keys_in
+from murmura.node.machine.host.paths import default_state_dir
+from murmura.node.stored.amendments.keys import find_key
 from murmura.protocols.delivery import SERVICE, Receipt, claim
 from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
@@ -45,7 +49,7 @@ class Receipts:
         task_status.started()
         await self._participation.joining.run_known.wait()
         if self._machine.config.train:
-            with suppress(NodeError):  # the commands that need a key report a damaged one
+            with suppress(NodeError, OSError):  # this node does not have the key
                 self._proof = self._sign()
         async with trio.open_nursery() as nursery:
             while self._proof:
@@ -66,10 +70,17 @@ class Receipts:
         return {}
 
     def _sign(self) -> bytes:
+        """Raises NodeError."""
         membership = self._participation.membership
-        owner = self._participation.owner_key()
-        key = keys_in(self._machine.paths.state_dir).get(owner) if owner else None
-        return key.sign(claim(membership.run_id, self._machine.peer_id)) if key else b""
+        if (owner := self._participation.owner_key()) is None:
+            return b""
+        key = find_key(owner, self._key_directories())
+        return key.sign(claim(membership.run_id, self._machine.peer_id))
+
+    def _key_directories(self) -> Iterator[Path]:
+        yield self._machine.paths.state_dir
+        if not self._participation.membership.addresses:  # the run began here
+            yield default_state_dir(os.environ)  # where `murmura new` keeps its key
 
     def _receipt(self) -> Receipt:
         participation = self._participation

@@ -32,6 +32,8 @@ OPEN_EVERY_S: Final = 12.0
 """Routers forget an unanswered UDP packet after 30 s."""
 ROUNDS_PER_RESTART: Final = 15
 """go-libp2p stops using UDP and IPv6 after 100 failed dials, until p2pd is restarted."""
+_REUNION_TURNS: Final = 7
+"""Nodes that have met need no new code, but the other side first has to notice the lost connection."""
 CONNECT_S: Final = 40.0
 _RETRY_S: Final = 2.0
 _USE_RELAY: Final = "start `murmura relay` on any reachable machine; see `murmura help connecting`"
@@ -63,7 +65,13 @@ async def wait_to_be_dialled(machine: Machine, membership: Membership) -> None:
                 if next(rounds) % ROUNDS_PER_RESTART == 0:
                     machine.network.restart()
                 nursery.start_soon(_open_and_redial, machine, targets)
-            if needs_advice and turn and own and not membership.first:
+            has_met = is_behind_router and membership.remembered
+            if (
+                needs_advice
+                and turn >= (_REUNION_TURNS if has_met else 1)
+                and own
+                and not membership.first
+            ):
                 _advise(machine, own, membership)
                 needs_advice = False
 

@@ -72,7 +72,8 @@ class Reaching:
                 answers, mapped=_is_mapped(machine), connected=direct.values()
             )
             if machine.reach.no_way_in and not before.no_way_in:
-                log.warning(NO_WAY_IN)
+                # Two homes that have just met by a reply code need no alarm.
+                log.log(logging.INFO if machine.config.internet else logging.WARNING, NO_WAY_IN)
             if machine.reach.way in (Way.RELAYED, Way.NONE):
                 machine.network.listen_by_quic()
 

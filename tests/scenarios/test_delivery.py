@@ -1,0 +1,152 @@
+"""A member that finishes while the owner is away keeps the model for it."""
+
+import os
+import time
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import trio
+
+from benchmarks.week.late_owner import is_resting
+from murmura.node.daemon.completion.receipts import DELIVERY
+from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.host.paths import default_state_dir
+from murmura.protocols.delivery import Receipt, claim
+from murmura.swarm.calls import CallError
+from testkit.world.exports import model_hash
+from testkit.world.kinds import KINDS, Run
+from testkit.world.world import play
+
+pytestmark = pytest.mark.slow
+
+JOB = "--exit-when-done"
+SHORT = replace(KINDS["collective"], layer_s=1.0).with_keys({"training.steps": 24})
+
+
+async def finish_without_owner(world, kind=SHORT, friends="b", flags=JOB):
+    run = Run(world, kind)
+    owner, *others = map(world.node, f"a{friends}")
+    await run.found(owner, f"--export a-result {JOB}")
+    for node in others:
+        node.verb = "join"
+        output = f"-o {node}-result" if JOB in flags else ""
+        await run.join(node, owner, f"{output} {flags}")
+    await world.until(lambda: all(node.step > 1 for node in (owner, *others)))
+    await owner.stop()
+    assert "the same command resumes" in owner.daemon.stderr
+    await world.until(lambda: all(map(is_resting, others)), 400)
+    await trio.sleep(5)
+    assert not any(node.mode for node in others)
+    return owner, *others
+
+
+async def ends(world, *nodes):
+    assert await world.within(300, lambda: not any(node.is_running for node in nodes))
+    assert [node.exit_code for node in nodes] == [0] * len(nodes), world.describe()
+    assert not world.errors
+
+
+def said(node, text):
+    return any(text in line for line in node.log)
+
+
+@pytest.mark.parametrize("name", ["gossip", "pipeline, replicas", "moe", "routed"])
+def test_the_owner_gets_the_members_model(name):
+    async def scenario(world):
+        owner, *friends = await finish_without_owner(world, KINDS[name], "bc")
+        theirs = model_hash(Path("b-result"))
+        owner.start()
+        await ends(world, owner, *friends)
+        assert model_hash(Path("a-result")) == model_hash(Path("b-result"))
+        assert name == "routed" or model_hash(Path("a-result")) == theirs
+
+    play(scenario)
+
+
+@pytest.mark.guard
+def test_an_unattended_member_gives_up_and_delivers_later_outside_its_hours():
+    async def scenario(world):
+        owner, friend = await finish_without_owner(world, flags=f"{JOB} --finish-wait-s 100")
+        theirs = model_hash(Path("b-result"))
+        assert "checkpoint saved at step" in owner.daemon.stderr
+        assert said(friend, "idle and online for 1 min 40 s")
+        await ends(world, friend)
+        assert said(friend, "a (the run's owner) may lack the model")
+
+        owner.layer_s *= 4
+        owner.start()
+        await trio.sleep(70)
+        assert owner.status()["healthy"]
+        assert "may have trained further" in " ".join((await owner.output("status")).split())
+        assert "b (last contact" in await owner.output("status")
+
+        hour = time.localtime(owner.participation.machine.clock.unix_s()).tm_hour
+        await friend.output(
+            f"config set schedule_hours {(hour + 6) % 24:02}:00-{(hour + 7) % 24:02}:00"
+        )
+        friend.start()
+        await ends(world, owner, friend)
+        assert said(friend, "The model has reached a")
+        assert model_hash(Path("a-result")) == theirs
+
+    play(scenario)
+
+
+def test_a_follower_waits_without_a_limit_and_trains_an_extension():
+    async def scenario(world):
+        flags = "--follow --deliver --finish-wait-s 10"
+        owner, friend = await finish_without_owner(world, flags=flags)
+        await trio.sleep(120)
+        assert is_resting(friend)
+        await friend.output("export b-result")
+        await owner.output("amend --rewind 1 --steps +16")
+        owner.start()
+        await world.until(lambda: friend.progress.samples_trained)
+        await ends(world, owner)
+        await trio.sleep(30)
+        assert (friend.step, friend.progress.finished) == (40, True)
+
+    play(scenario)
+
+
+def test_a_resting_member_stops_cleanly_and_writes_another_output():
+    async def scenario(world):
+        _, friend = await finish_without_owner(world)
+        await friend.stop()
+        assert friend.exit_code == 0
+        friend.start(friend.line.replace("b-result", "other"))
+        await world.until(lambda: "Saved: other" in friend.daemon.stdout)
+        assert model_hash(Path("other")) == model_hash(Path("b-result"))
+
+    play(scenario)
+
+
+def test_a_member_cannot_give_the_owners_receipt():
+    async def scenario(world):
+        owner, friend, liar = await finish_without_owner(world, friends="bc")
+        run = friend.run.run_id
+        key = Identity.load(default_state_dir(os.environ) / "owner.key")
+        replayed = key.sign(claim(run, owner.peer_id))
+        forged = liar.participation.machine.signer.sign(claim(run, liar.peer_id))
+        for proof in (replayed, forged):
+            receipt = Receipt(proof=proof, has_left=True)
+            with pytest.raises(CallError, match="owner key"):
+                await DELIVERY.ask(liar.participation.caller, friend.peer_id, receipt)
+        await trio.sleep(30)
+        assert is_resting(friend)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("leaves", [False, True])
+def test_nobody_waits_for_an_owner_that_has_the_model_or_has_left(leaves):
+    async def scenario(world):
+        owner, friend = await Run(world, SHORT).start(a=JOB, b=f"{JOB} --deliver")
+        if leaves:
+            await world.until(lambda: friend.step > 1)
+            await owner.output("leave")
+        await ends(world, friend)
+        assert not said(friend, "the run's owner")
+
+    play(scenario)
