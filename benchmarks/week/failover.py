@@ -15,11 +15,11 @@ _FAILOVER_S: Final = 900.0
 _START_S: Final = 120.0
 
 
-async def play_failover(scene: Scene, *, may_force: bool) -> None:
+async def play_failover(scene: Scene, *, may_force: bool, spares_founder: bool = False) -> None:
     """The only help is the command that a status names, given once."""
     group = scene.group
     await group.world.within(_START_S, lambda: all(node.step for node in group.members))
-    if not (candidates := _possible_survivors(group)):
+    if not (candidates := _possible_survivors(group, spares_founder)):
         return
     survivor = scene.pick(candidates)
     victims = [node for node in group.members if node is not survivor]
@@ -43,10 +43,10 @@ async def play_failover(scene: Scene, *, may_force: bool) -> None:
         await trio.sleep(LOOK_S)
 
 
-def _possible_survivors(group: Group) -> list[Node]:
+def _possible_survivors(group: Group, spares_founder: bool) -> list[Node]:
     """Only the founder can admit guests and start a team's runs, and is sure to have the shards."""
     needs_founder = group.setup in ("guests", "team") or group.run.kind.data == "shards"
-    candidates = [group.founder] if needs_founder else group.members
+    candidates = [group.founder] if needs_founder or spares_founder else group.members
     return [node for node in candidates if node.step and not node.progress.finished]
 
 

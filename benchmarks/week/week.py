@@ -92,7 +92,11 @@ class _Week:
             await group.add_member()
         await self._world.until(lambda: any(map(self._has_progressed, group.members)))
         if plan.has_failover:
-            await play_failover(Scene(group, self._observer), may_force=not plan.is_unattended)
+            await play_failover(
+                Scene(group, self._observer),
+                may_force=not plan.is_unattended,
+                spares_founder=plan.has_late_owner or bool(plan.in_next_version),
+            )
         if plan.setup == "team" and group.rng.random() < 0.3:
             await self._happen("queue")
         for pair in plan.in_training:

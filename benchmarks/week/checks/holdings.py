@@ -51,7 +51,7 @@ def revision_of(run: RunSpec | None) -> tuple[str, bytes] | None:
     """Changes with each run, and with each amendment of its training."""
     if run is None:
         return None
-    return (run.name, run.amendment.digest if run.amendment else b"")
+    return (str(run.run_id), run.amendment.digest if run.amendment else b"")
 
 
 def round_steps(run: RunSpec) -> int:

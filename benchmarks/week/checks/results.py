@@ -43,7 +43,7 @@ class Results:
         self._final: dict[object, str] = {}
         """The hash of each revision's final model."""
         self._holders: set[tuple[Node, object, int]] = set()
-        """The nodes that have stored a whole model, by run name and by origin, with `first_sound_term`."""
+        """The nodes that have stored a whole model, by run and by origin, with `first_sound_term`."""
         self._finishers: set[tuple[Node, object]] = set()
         """The nodes that have stored the final model of a revision."""
 
@@ -101,7 +101,7 @@ class Results:
             had_no_room = node.has_ended_job and node.daemon in self._group.short_of_room
             exemptions = {Exemption.JOB_ON_FULL_DISK: had_no_room and run.mode in SPLIT_MODES}
             if has_final_model(node, run) or self._findings.excuses(exemptions):
-                self._holders.add((node, run.name, first_sound_term(node, run)))
+                self._holders.add((node, run.run_id, first_sound_term(node, run)))
                 self._finishers.add((node, revision_of(run)))
             else:
                 yield f"{node} has not stored the final model"
@@ -172,9 +172,9 @@ class Results:
             return bool(routed_experts(node, run))
         term = first_sound_term(node, run)
         if whole_step(node, run, term):
-            self._holders |= {(node, run.name, term), (node, run.origin.digest, term)}
+            self._holders |= {(node, run.run_id, term), (node, run.origin, term)}
         # An amendment keeps a model, unless it rewinds to the untrained one.
-        return (node, run.name if run.first_step else run.origin.digest, term) in self._holders
+        return (node, run.run_id if run.first_step else run.origin, term) in self._holders
 
     def _compare(self, run: RunSpec, path: Path) -> str:
         found = model_hash(path)

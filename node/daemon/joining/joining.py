@@ -283,6 +283,7 @@ class Joining:
         """Report how many connections there are, for the isolation clock."""
         lifecycle = self._machine.lifecycle
         met: set[PeerID] = set()
+        came_in_pause = False
         while True:
             connected = set(await self._machine.host.peers())
             count = len(connected)
@@ -292,8 +293,10 @@ class Joining:
                 self._machine.duplicate.look_now.set()  # look up the new peer's addresses in the DHT
             met = connected
             state = lifecycle.snapshot.state
+            is_ungreeted = is_new or came_in_pause
+            came_in_pause = is_ungreeted and state is LifecycleState.PAUSED
             if (count and state is LifecycleState.ISOLATED) or (
-                is_new and state is LifecycleState.JOINING
+                is_ungreeted and state is LifecycleState.JOINING
             ):
                 lifecycle.redial.set()  # a peer has connected to us
             await trio.sleep(COUNT_EVERY_S if count else COUNT_ALONE_S)

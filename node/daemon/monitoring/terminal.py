@@ -140,6 +140,8 @@ def checkpoint_line(participation: Participation) -> str:
     if progress.step is not None and not participation.run.shares_steps:
         step = progress.step
     is_finished = progress.finished or participation.had_finished
+    if is_finished and participation.run.shares_steps:  # it may have adopted the final model
+        step = participation.run.training.steps
     then = "`murmura export PATH` writes the model" if is_finished else "`murmura run` resumes"
     return f"checkpoint saved at step {step:,}; {then}"
 

@@ -75,6 +75,29 @@ def test_the_reserve_waits_for_a_member_instead_of_starting_again():
     finish(world)
 
 
+@pytest.mark.parametrize("has_failover", [False, True])
+def test_the_reserve_continues_from_a_former_members_model_once_allowed(has_failover):
+    world = World(CollectiveSpec(recipe="pretraining", group_max=2), steps=600, seed=0)
+    if has_failover:
+        world.failover_s = 1000.0
+    for number in range(5):
+        world.add(number, founds=number == 0, exchange_s=0.2)
+    world.run(60)
+    world.kill(0)
+    world.run(120)
+    former = restart(world, 0)
+    world.run(150)
+    assert 0 not in seated(world)
+    for number in seated(world):
+        world.kill(number)
+    before = len(trained(world))
+    world.run(1000)
+    assert len(trained(world)) == before
+    if not has_failover:
+        former.core.planning.membership.stop_waiting(world.now_s)
+    finish(world)
+
+
 @pytest.mark.slow
 @pytest.mark.guard
 def test_a_member_that_returns_after_all_seats_changed_hands_does_not_fork_the_run():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import itertools
+import math
 import random
 from collections import Counter
 from collections.abc import Callable
@@ -148,6 +149,7 @@ class World:
         self.apart: Callable[[PeerID, PeerID], bool] = lambda one, other: False
         self.is_streamed = False
         self.has_begun = False
+        self.failover_s = math.inf
         self.gather_s = GATHER_S
         self.lone_timeouts = 0
         """Rounds in which one peer waited all that time in vain."""
@@ -175,6 +177,7 @@ class World:
             fragments=fragments,
             halts=True,
             has_begun=lambda: self.has_begun,
+            failover_s=self.failover_s,
         )
         if self.budget:
             core = adaptive_collective(
