@@ -8,7 +8,6 @@ import trio
 
 from benchmarks.week.checks.holdings import run_of
 from benchmarks.week.events.scene import Scene
-from testkit.world.node import Node
 
 _AWAY_S: Final = 400.0
 """Members that need the owner's stage or shards do not finish, however long it takes."""
@@ -21,8 +20,8 @@ async def play_late_owner(scene: Scene) -> None:
     if owner is not group.founder or not owner.participation or owner.progress.finished:
         return
     await scene.stop(owner)
-    await group.world.within(_AWAY_S, lambda: all(map(is_resting, members)))
-    resting = list(filter(is_resting, members))
+    await group.world.within(_AWAY_S, lambda: all(node.is_resting for node in members))
+    resting = [node for node in members if node.is_resting]
     if resting and group.rng.random() < 0.5:
         await (victim := scene.pick(resting)).kill()
         group.bring_back(victim)
@@ -39,9 +38,3 @@ async def play_late_owner(scene: Scene) -> None:
     adds_expert = run is not None and run.mode == "routed"
     if not adds_expert and await scene.observer.results.export(owner) not in theirs:
         group.findings.fail("silent_losses", "the owner has trained a finished run again")
-
-
-def is_resting(node: Node) -> bool:
-    """Tell whether a node has restarted without its model, to wait for the owner."""
-    machine = node.participation.machine if node.participation else None
-    return bool(machine and machine.pausing.is_resting and machine.lifecycle.takes_work)

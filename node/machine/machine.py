@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import secrets
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
@@ -116,6 +116,13 @@ class Machine:
 
     async def direct_peers(self) -> Mapping[PeerID, str]:
         return await self.network.direct_peers()
+
+    async def wait_for_addresses(self, timeout_s: float = 15.0) -> Sequence[str]:
+        """Return this node's addresses. It has none while its transport restarts."""
+        with trio.move_on_after(timeout_s):
+            while not self.host.addresses():  # noqa: ASYNC110 - polls
+                await trio.sleep(0.1)
+        return self.host.addresses()
 
     def new_caller(self, scope: RunID, key: bytes | None, limits: Limits | None = None) -> Caller:
         """Return a caller for the services of a run or a phase, within this machine's limits."""

@@ -94,6 +94,12 @@ class Node:
         return bool(self.participation and self.participation.machine.pausing.status()["paused"])
 
     @property
+    def is_resting(self) -> bool:
+        """Whether it has restarted without its model, to wait for the owner."""
+        machine = self.participation.machine if self.participation else None
+        return bool(machine and machine.pausing.is_resting and machine.lifecycle.takes_work)
+
+    @property
     def run(self) -> RunSpec | None:
         """While it is running and knows its run."""
         return self.participation.membership.spec if self.participation else None

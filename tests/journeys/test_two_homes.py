@@ -96,14 +96,16 @@ def test_they_train_revise_and_train_again(machines, move_in):
     write_table(owner, FAQ | EDITS)
     revised = owner.start(first.command)
     revised.expect("Version 2 of faq")
-    revised.expect("2 machines")
+    revised.expect("paste it here")
     chat = revised.expect(r"Try it: (.*)\n")[1]
     assert revised.wait() == 0
+    second.expect(r"(?s)run number 2.*Finished faq")
     for question, answer in EDITS.items():
         assert owner.run(f"{chat} --temperature 0 <<END\n{question}\nEND").strip() == answer
     for terminal in (first, second, returned, revised):
         assert "abandoned" not in terminal.text
         assert "diverged" not in terminal.text
+        assert "isolated" not in terminal.text
     assert second.text.count("reply code") == 1
 
 

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 import trio
 
-from benchmarks.week.late_owner import is_resting
 from murmura.node.daemon.completion.receipts import DELIVERY
 from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.paths import default_state_dir
@@ -35,9 +34,9 @@ async def finish_without_owner(world, kind=SHORT, friends="b", flags=JOB):
     await world.until(lambda: all(node.step > 1 for node in (owner, *others)))
     await owner.stop()
     assert "the same command resumes" in owner.daemon.stderr
-    await world.until(lambda: all(map(is_resting, others)), 400)
+    await world.until(lambda: all(node.is_resting for node in others), 400)
     await trio.sleep(5)
-    assert not any(node.mode for node in others)
+    assert not any(node.mode or said(node, "unhealthy: isolated") for node in others)
     return owner, *others
 
 
@@ -98,7 +97,7 @@ def test_a_follower_waits_without_a_limit_and_trains_an_extension():
         flags = "--follow --deliver --finish-wait-s 10"
         owner, friend = await finish_without_owner(world, flags=flags)
         await trio.sleep(120)
-        assert is_resting(friend)
+        assert friend.is_resting
         await friend.output("export b-result")
         await owner.output("amend --rewind 1 --steps +16")
         owner.start()
@@ -134,7 +133,7 @@ def test_a_member_cannot_give_the_owners_receipt():
             with pytest.raises(CallError, match="owner key"):
                 await DELIVERY.ask(liar.participation.caller, friend.peer_id, receipt)
         await trio.sleep(30)
-        assert is_resting(friend)
+        assert friend.is_resting
 
     play(scenario)
 

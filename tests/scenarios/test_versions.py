@@ -142,6 +142,8 @@ def test_a_follower_comes_along_on_the_first_invite(is_split):
         job.write(8)
         assert "Earlier invites lead to it" in await job.train(options)
         assert friend.run.run_id == exported_run(Path("result"))
+        await friend.output("export notes theirs")
+        assert exported_run(Path("theirs")) == friend.run.run_id
         await job.owner.output("export notes@1 again")
         assert model_hash(Path("again")) == first != model_hash(Path("result"))
         await job.owner.output("runs rm notes@1 --yes")

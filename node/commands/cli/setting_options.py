@@ -90,7 +90,7 @@ _SETTINGS = {
         "traffic_gb_month": ("GB", "Pause after this much traffic in a calendar month."),
         "relay": ("", "Relay traffic for members that cannot connect directly."),
         "relay_token": ("TOKEN", "Meet at the `murmura relay` with this token, or `off`."),
-        "internet": ("", "Meet friends in other homes, with STUN and a port mapping."),
+        "internet": ("", "Meet members in other homes, with STUN and a port mapping."),
         "public_ip": ("IP", "The router's public address, for invites and reply codes."),
         "stun": ("HOST[:PORT]", "STUN server to ask for that address."),
         "port_map": ("", "Ask the router to forward a port to this node (UPnP, NAT-PMP)."),

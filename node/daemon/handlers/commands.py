@@ -38,7 +38,6 @@ from murmura.swarm.model_files.folder import is_gguf
 PROTOCOL_VERSION: Final = 1
 PAUSE_S_MAX: Final = 366 * 86_400.0
 BAN_S_MAX: Final = 10 * PAUSE_S_MAX
-_TRANSPORT_RESTART_S: Final = 15.0
 _WHOLE_ID: Final = "`murmura peers` lists the full IDs"
 
 
@@ -122,10 +121,7 @@ class _Commands:
         }
 
     async def invite(self, params: Params) -> dict[str, Any]:
-        with trio.move_on_after(_TRANSPORT_RESTART_S):
-            while not self._machine.host.addresses():  # noqa: ASYNC110 - polls
-                await trio.sleep(0.1)
-        addresses = self._machine.host.addresses()
+        addresses = await self._machine.wait_for_addresses()
         if not addresses:
             raise ControlError(
                 "not-now", "the transport has no addresses yet", "try again in a second"

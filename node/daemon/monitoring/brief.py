@@ -180,7 +180,7 @@ def _facts(view: StatusView) -> Iterator[str]:
     figures = view.figures
     missing = sum(stage.is_missing for stage in view.stages)
     is_isolated = activity.word == LifecycleState.ISOLATED
-    trains_alone = is_isolated and not (activity.waiting_for or activity.is_finished)
+    trains_alone = is_isolated and not activity.waiting_for
     if activity.word == LifecycleState.DRAINING:
         yield "saving"
     elif activity.word == LifecycleState.PAUSED:
@@ -191,6 +191,8 @@ def _facts(view: StatusView) -> Iterator[str]:
         yield f"waiting for {counted(missing, 'more machine')}"
     elif activity.word == "on standby":
         yield "on standby, since the others are faster without this machine"
+    elif activity.is_finished and not activity.waiting_for:
+        yield "finished"
     elif activity.word != "training" and not trains_alone:
         yield f"waiting for {activity.waiting_for}" if activity.waiting_for else activity.word
     elif figures.steps and (figures.step or 0) >= figures.steps:
@@ -264,7 +266,7 @@ def _invitation(participation: Participation, *, shows_secret: bool) -> Iterator
         yield f"  {join.short_text(invite.to_text())}"
     if reach == "with a reply":
         how = "paste it here, and press Enter" if _has_keyboard() else "use `murmura connect CODE`"
-        yield complete_hints(f"A friend on another network then sends you a reply code: {how}.")
+        yield complete_hints(f"A machine on another network then prints a reply code: {how}.")
     audience = "private" if invite.is_secret else "public"
     yield f"The run is {audience}; {join.note}." if join.note else f"The run is {audience}."
 
@@ -275,6 +277,7 @@ async def _wait_for_mapping(participation: Participation) -> None:
     with trio.move_on_after(MAPPED_S if maps_port(machine.config) else 0.0):
         while not any(map(is_open, machine.host.addresses())):  # noqa: ASYNC110 - polls
             await trio.sleep(_REDRAW_S)
+    await machine.wait_for_addresses()
 
 
 def _has_keyboard() -> bool:

@@ -134,14 +134,21 @@ class Presence:
         self._has_had_company |= not self.table.is_alone
         is_first = self._has_invited and not self._has_had_company
         continues_alone = is_first and self._participation.progress().in_run
-        lifecycle.others_left = self.table.others_left or continues_alone
         if continues_alone:
             lifecycle.joined("continuing without the other members")
         before = len(self._contacts.contacts)
         self._contacts = self._contacts.updated(unix_s(), self.table.reports, self.table.left)
+        lifecycle.others_left = self.table.others_left or continues_alone or self._is_left_to_finish
         is_due = self.table.reports and trio.current_time() >= self._stored_s + _STORE_S
         if is_due or len(self._contacts.contacts) != before:
             self._store_contacts()
+
+    @property
+    def _is_left_to_finish(self) -> bool:
+        """Whether the others have announced their stop, and this node is to deliver the result."""
+        contacts = self._contacts.contacts
+        have_stopped = bool(contacts) and all(contact.has_stopped for contact in contacts)
+        return self._machine.config.deliver and have_stopped
 
     def _store_contacts(self) -> None:
         self._stored_s = trio.current_time()

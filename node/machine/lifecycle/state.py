@@ -63,7 +63,7 @@ class NodeLifecycle:
         self.delay = ""
         """Why a node that has drained does not start again yet."""
         self.others_left = False
-        """All other members have left for good, so having no peer is not a fault."""
+        """The other members are expected to be away, so having no peer is not a fault."""
         self.leave_asked = trio.Event()
         self.redial = trio.Event()
         """Set to redial all known peers now. The joining service then replaces the event."""

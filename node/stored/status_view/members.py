@@ -100,7 +100,7 @@ def members_of(report: Status) -> Members:
 
 def _away(row: Status, names: Mapping[str, str]) -> Away:
     seconds = row["seconds_ago"]
-    ago = duration(60 * (seconds // 60)) if seconds >= 60 else "under a minute"
+    ago = duration(60 * (seconds // 60)).removesuffix(" 0 s") if seconds >= 60 else "under a minute"
     return Away(
         peer_id=row["peer_id"],
         label=f"{name_of(row['peer_id'], names)} (last contact {ago} ago)",

@@ -46,14 +46,14 @@ def command(*, as_json: bool, node: ChosenNode) -> None:
         )
     elif answer.get("reach") == "with a reply":
         click.echo(
-            "A friend on another network sends back a code for `murmura connect CODE`.", err=True
+            "A machine on another network then prints a code for `murmura connect CODE`.", err=True
         )
     elif only_at_home(answer["addresses"]):
         overlay = answer.get("overlay_addresses")
         also = f" and on the overlay network of {host_of(overlay[0])}" if overlay else ""
         click.echo(
             f"{_limitation(answer['addresses'])} only on this local network{also}."
-            f" For friends elsewhere, {_next_step(answer)}.",
+            f" For machines elsewhere, {_next_step(answer)}.",
             err=True,
         )
 
