@@ -16,6 +16,7 @@ import trio
 from murmura.node.daemon.amendments.service import Amendments
 from murmura.node.daemon.devices.service import Devices
 from murmura.node.daemon.monitoring.liveness import alive_problem
+from murmura.node.daemon.monitoring.sources import data_name, model_name
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.training.mode_duty import DutyService
 from murmura.node.daemon.training.service import FINAL_EVALUATION
@@ -182,10 +183,14 @@ def _computing(machine: Machine) -> dict[str, Any] | None:
 def _run(participation: Participation) -> dict[str, Any]:
     membership = participation.membership
     unit = participation.contributions.unit
+    run = membership.spec
+    state_dir = participation.machine.paths.state_dir
     return {
         "run_id": str(membership.run_id),
-        "name": membership.spec.name if membership.spec else None,
-        "mode": membership.spec.mode if membership.spec else None,
+        "name": run.name if run else None,
+        "mode": run.mode if run else None,
+        "model": model_name(run, state_dir) if run else None,
+        "data": data_name(run, participation.transfers.data_place, state_dir) if run else None,
         "private": membership.run_key is not None,
         "seconds_left": None
         if participation.curves.seconds_left is None

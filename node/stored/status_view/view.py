@@ -43,6 +43,8 @@ class StatusView:
     run_name: str
     run_id: str
     mode: str
+    sources: tuple[Fact, ...]
+    """The model and the data."""
     activity: Activity
     notices: tuple[Notice, ...]
     figures: Figures
@@ -82,6 +84,7 @@ def view_of(status: Status) -> StatusView:
         run_name=run["name"] or "(not fetched yet)",
         run_id=run["run_id"][:8],
         mode=run["mode"] or "",
+        sources=tuple(Fact(key, run[key]) for key in ("model", "data") if run.get(key)),
         activity=activity,
         notices=tuple(notices_of(report, members)),
         figures=figures,

@@ -40,6 +40,8 @@ STATUS: dict[str, Any] = {
         "mode": "pipeline",
         "private": True,
         "seconds_left": 3600,
+        "model": "owner/tiny",
+        "data": "faq.csv",
         "tokens_per_sample": None,
         "learning_rate": None,
     },

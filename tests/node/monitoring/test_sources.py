@@ -1,0 +1,21 @@
+"""The names of a run's model and data."""
+
+import pytest
+
+from murmura.node.daemon.monitoring.sources import data_name
+from testkit.swarm.tiny import tiny_run
+
+
+@pytest.mark.parametrize(
+    ("place", "name"),
+    [
+        ("clients/faq.csv", "faq.csv"),
+        ("hub/datasets--owner--faq/snapshots/0a1b", "owner/faq"),
+        ("state/download", "stored with the run"),
+        ("state/link", "letters"),
+    ],
+)
+def test_a_name_has_no_local_path(tmp_path, place, name):
+    (state := tmp_path / "state").mkdir()
+    (state / "link").symlink_to(tmp_path / "letters")
+    assert data_name(tiny_run(), str(tmp_path / place), state) == name
