@@ -198,7 +198,8 @@ def _page_bytes(port: int) -> int:
     """Return the size of all that the page loads, the first answers of the node included."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=ANSWER_S)
     paths = ("/", "/page.css", "/page.js", "/controls.js", "/api/status", "/api/history")
-    return sum(len(get(connection, path)) for path in paths)
+    charts = ("/charts.js", "/uplot.css", "/uplot.js")
+    return sum(len(get(connection, path)) for path in paths + charts)
 
 
 def _pss_bytes(pid: int) -> int:

@@ -3,25 +3,30 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from quart import abort, request
 from quart_trio import QuartTrio
 
 from murmura.node.errors import NodeError
+from murmura.node.http.server import REQUEST_S
 from murmura.node.machine.control.messages import REQUEST_BYTES_MAX, Request
 from murmura.node.machine.control.server import Handler
+from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.schema import SchemaError, decode
 
 _ACTIONS: Final = frozenset(
     {"pause", "resume", "train_now", "settings", "configure", "invite", "connect"}
 )
-"""None of them takes a path."""
+"""None of them takes a path, and each is safe to repeat."""
 
 
-def add_actions(app: QuartTrio, commands: Mapping[str, Handler]) -> None:
+def add_actions(
+    app: QuartTrio, commands: Mapping[str, Handler], status: Callable[[], dict[str, Any]]
+) -> None:
     app.config["MAX_CONTENT_LENGTH"] = REQUEST_BYTES_MAX
+    app.config["BODY_TIMEOUT"] = REQUEST_S
 
     @app.post("/api/actions/<name>")
     async def act(name: str) -> tuple[dict[str, Any], int]:
@@ -32,6 +37,10 @@ def add_actions(app: QuartTrio, commands: Mapping[str, Handler]) -> None:
             asked = decode(Request, {"method": name, "params": params})
         except (RecursionError, SchemaError, ValueError):
             abort(400)
+        life = status()["life"]
+        # The page retries until the restart is over, but a full disk may delay that indefinitely.
+        if life["state"] == LifecycleState.DRAINING and not life["delay"]:
+            abort(503)
         try:
             return await commands[name](asked.params), 200
         except NodeError as error:

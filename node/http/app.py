@@ -16,6 +16,7 @@ from werkzeug.exceptions import HTTPException
 from murmura.node.http.access import Access, Asked
 from murmura.node.http.actions import add_actions
 from murmura.node.http.metrics import Metrics
+from murmura.node.http.redaction import without_private_sources
 from murmura.node.machine.control.server import Handler
 from murmura.node.stored.status_view.view import view_of
 
@@ -29,7 +30,10 @@ _PAGE: Final = {
     "/": "page.html",
     "/page.css": "page.css",
     "/page.js": "page.js",
+    "/charts.js": "charts.js",
     "/controls.js": "controls.js",
+    "/uplot.css": "uplot/uPlot.min.css",
+    "/uplot.js": "uplot/uPlot.iife.min.js",
 }
 _TYPES: Final = {
     "html": "text/html; charset=utf-8",
@@ -67,7 +71,7 @@ def build_app(shown: Shown, access: Access, *, cookie: str) -> QuartTrio:
     app = _guarded_app(access, cookie)
     _for_machines(app, shown)
     _page_files(app, cookie)
-    _page_data(app, shown.status, shown.history)
+    _page_data(app, lambda: without_private_sources(shown.status()), shown.history)
     return app
 
 
@@ -79,7 +83,7 @@ def build_control_app(
     app = _guarded_app(Access(token=secret, public=frozenset(_PAGE), token_hint=hint), cookie="")
     _page_files(app, cookie="")
     _page_data(app, lambda: status() | {"has_controls": True}, history)
-    add_actions(app, commands)
+    add_actions(app, commands, status)
     return app
 
 

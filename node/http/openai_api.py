@@ -92,7 +92,7 @@ async def serve_api(
             await app(scope, receive, send)
 
     listener = BoundedListener(inner, connections_max=scheduler.capacity + CONNECTIONS_MAX)
-    await serve_app(with_cleanup, listener, long_responses=True)
+    await serve_app(with_cleanup, listener)
 
 
 def _guard(app: QuartTrio, access: Access) -> None:

@@ -1,4 +1,4 @@
-"""The status of a node with private data, as other machines may see it."""
+"""What the read-only page withholds of a status."""
 
 from __future__ import annotations
 
@@ -40,8 +40,17 @@ _PUBLIC_TEXT: Final = frozenset(
 _OMITTED: Final = ("sample", "taught_sample", "own_data")
 
 
+def without_private_sources(status: dict[str, Any]) -> dict[str, Any]:
+    """Omit the names of a private run's model and data, since any local user can open the page."""
+    run = status["run"]
+    return status | {"run": run | {"model": None, "data": None}} if run["private"] else status
+
+
 def redacted(value: Any) -> Any:
-    """Keep the structure and numeric values, and only the text that is known to be harmless."""
+    """Return the status of a node with private data, as other machines may see it.
+
+    It keeps the structure and numeric values, and only the text that is known to be harmless.
+    """
     if isinstance(value, dict):
         return {
             key: None if key in _OMITTED else item if key in _PUBLIC_TEXT else redacted(item)

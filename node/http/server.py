@@ -34,20 +34,11 @@ async def listen(wanted: HttpAddress, *, option: str) -> tuple[trio.SocketListen
     return inner, HttpAddress(wanted.host, inner.socket.getsockname()[1])
 
 
-async def serve_app(
-    app: Framework, listener: BoundedListener, *, long_responses: bool = False
-) -> None:
-    """Serve until cancelled.
-
-    Args:
-      long_responses: let clients wait for as long as a response takes. The application must then
-        limit the time for reading a request's body.
-    """
+async def serve_app(app: Framework, listener: BoundedListener) -> None:
+    """Serve until cancelled. An application that reads request bodies must limit the time for that."""
     wrapped = wrap_app(app, 0, "asgi")
     config = _limits()
     context = WorkerContext(None)
-    if long_responses:
-        config.read_timeout = None
 
     async def serve(stream: DeadlineStream) -> None:
         CONNECTION.set(stream)
@@ -78,7 +69,7 @@ def _limits() -> Config:
     config.h2_max_header_list_size = _HEADER_BYTES_MAX
     config.websocket_max_message_size = 1024
     config.keep_alive_timeout = REQUEST_S
-    config.read_timeout = REQUEST_S
+    config.read_timeout = None  # it would also disconnect a client that awaits a slow response
     return config
 
 

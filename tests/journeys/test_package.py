@@ -27,6 +27,8 @@ def test_the_wheel_claims_only_murmura_names_and_is_typed(wheel):
         f"murmura-{murmura.__version__}.dist-info",
     }  # fmt: skip
     assert "murmura/py.typed" in names
+    for name in ("LICENSE", "uPlot.iife.min.js", "uPlot.min.css"):
+        assert f"murmura/node/http/page/uplot/{name}" in names
 
 
 @pytest.mark.filterwarnings("ignore:Python 3.14 will:DeprecationWarning")

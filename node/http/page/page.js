@@ -7,10 +7,6 @@ const STATUS_MS = 2000;
 const CURVES_EVERY = 5; // statuses
 const SLOW_MS = 15000; // while the node does not answer
 const PATIENCE_MS = 30000; // a pause or an amendment restarts the node
-const OPEN_ENDED = 1e9; // steps; a script's run may have no real end
-const MARKS_LISTED = 12;
-const SYMBOLS = { join: "▼", amendment: "◆", best: "★" };
-const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const SVG = "http://www.w3.org/2000/svg";
 
 const byId = (id) => document.getElementById(id);
@@ -60,74 +56,6 @@ function hue(peer) {
 function coloured(element, peer) {
   element.style.setProperty("--hue", hue(peer)); // by script: a style attribute is forbidden to this page
   return element;
-}
-
-// --- curves ---
-
-// Round values between low and high, about `count` of them.
-function ticks(low, high, count, smallest = 0) {
-  const rough = Math.max((high - low) / count, smallest), power = 10 ** Math.floor(Math.log10(rough));
-  const size = power * [1, 2, 5, 10].find((factor) => factor * power >= rough);
-  const first = Math.ceil(low / size);
-  return Array.from({ length: Math.floor(high / size) - first + 1 }, (_, index) => (first + index) * size);
-}
-
-// Each series has points [step, value]. The x axis ends at the run's last step.
-function chart(box, series, { label, steps, marks = [], logarithmic = false }) {
-  const width = Math.max(240, box.clientWidth), height = box.clientHeight, left = 46, right = 18, bottom = 22, top = 18;
-  const points = series.flatMap((line) => line.points);
-  if (!points.length) return void box.replaceChildren(make("p", { class: "note" }, "No data yet."));
-  const values = points.map(([, value]) => value);
-  const positions = [...points.map(([step]) => step), ...marks.map((mark) => mark.step)];
-  let [low, high] = [Math.min(...values, logarithmic ? Infinity : 0), Math.max(...values)];
-  if (high - low < 1e-6) [low, high] = [low - Math.abs(low || 1) * 0.1, high + Math.abs(high || 1) * 0.1];
-  const [scale, unscale] = logarithmic && low > 0 ? [Math.log, Math.exp] : [Number, Number];
-  const first = Math.min(...positions), last = Math.max(...positions, first + 1, steps < OPEN_ENDED ? steps : 0);
-  const x = (step) => left + ((step - first) / (last - first)) * (width - left - right);
-  const y = (value) => top + ((scale(high) - scale(value)) / (scale(high) - scale(low))) * (height - top - bottom);
-  const svg = draw("svg", { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": label });
-  for (const share of [0, 1 / 3, 2 / 3, 1]) {
-    const value = unscale(scale(low) + share * (scale(high) - scale(low)));
-    svg.append(draw("line", { class: "grid", x1: left, x2: width - right, y1: y(value), y2: y(value) }));
-    svg.append(draw("text", { x: left - 8, y: y(value) + 4, "text-anchor": "end" }, COMPACT.format(value)));
-  }
-  for (const step of ticks(first, last, width / 70, 1))
-    svg.append(draw("text", { x: x(step), y: height - 4, "text-anchor": "middle" }, figure(step)));
-  for (const mark of marks) {
-    const group = draw("g", { class: `mark ${mark.kind}` }), at = x(mark.step);
-    group.append(
-      draw("title", {}, markText(mark)),
-      draw("text", { x: at, y: 11, "text-anchor": "middle" }, SYMBOLS[mark.kind]),
-    );
-    const hidesCurves = mark.kind === "join" && marks.length > MARKS_LISTED;
-    if (!hidesCurves) group.append(draw("line", { x1: at, x2: at, y1: top - 4, y2: height - bottom }));
-    svg.append(group);
-  }
-  for (const { points: line, name } of series) {
-    const corners = line.map(([step, value]) => `${x(step).toFixed(1)} ${y(value).toFixed(1)}`);
-    if (line.length > 1) svg.append(draw("path", { class: name, d: `M${corners.join("L")}` }));
-    for (const [step, value] of line.slice(-1)) svg.append(draw("circle", { class: name, cx: x(step), cy: y(value), r: 3 }));
-  }
-  box.replaceChildren(svg);
-}
-
-const markText = (mark) => `step ${figure(mark.step)}: ${mark.text}`;
-
-function showCurves(curves, steps, { mode, tokens_per_sample: tokens }) {
-  const column = (key) => curves.step.map((step, index) => [step, curves[key][index]]).filter((point) => !point.includes(null));
-  const { marks = [], validation = column("held_out_loss") } = curves;
-  const losses = [{ points: column("loss"), name: "first" }, { points: validation, name: "second" }];
-  chart(byId("loss"), losses, { label: "Training and validation loss by step", steps, marks, logarithmic: true });
-  const rate = (key) => (curves[key] ? column(key).map(([step, value]) => [step, value * (tokens || 1)]) : []);
-  const own = rate("samples_per_second"), all = rate("run_samples_per_second"), title = `${tokens ? "Tokens" : "Samples"} per second`;
-  const rates = all.length ? [{ points: own, name: "second" }, { points: all, name: "first" }] : [{ points: own, name: "first" }];
-  byId("rate-legend").hidden = !all.length;
-  byId("rate-title").textContent = all.length || mode === "pipeline" ? title : `${title} on this node`;
-  chart(byId("rate"), rates, { label: `${title} by step`, steps });
-  const listed = marks.filter((mark, index) => mark.kind === "best" || index >= marks.length - MARKS_LISTED);
-  byId("marks").replaceChildren(
-    ...listed.map((mark) => make("li", {}, make("span", { class: `mark ${mark.kind}` }, SYMBOLS[mark.kind]), ` ${markText(mark)}`)),
-  );
 }
 
 // --- contributions ---
@@ -246,9 +174,11 @@ function showActivity({ activity, run_name: name }) {
 }
 
 function showSwarm(section, view) {
-  const { own_id: own, others } = view.members;
+  const { own_id: own, others, away } = view.members;
   const [map, note] = MAPS[view.mode] && section.members ? MAPS[view.mode](section, own, view) : ["", ""];
   byId("members").replaceChildren(peerChip(own, own), ...others.map((member) => peerChip(member.peer_id, own, member.label)));
+  byId("away").hidden = !away.length;
+  byId("away").replaceChildren("Absent: ", ...away.map((member) => peerChip(member.peer_id, own, member.label)));
   byId("map").replaceChildren(map);
   byId("map-note").textContent = note;
 }
@@ -271,6 +201,7 @@ function showStatus(status) {
   names = view.members.names;
   byId("run").textContent = view.run_name;
   byId("mode").textContent = [view.mode, view.run_id, run.private ? "private" : ""].filter(Boolean).join(" · ");
+  list(byId("sources"), pairs(view.sources));
   showActivity(view);
   showMessages("problems", view.notices.filter(({ kind }) => kind === "problem").map(({ text }) => text));
   showMessages("warnings", view.notices.filter(({ kind }) => kind !== "problem").map(({ text }) => text));
@@ -326,12 +257,13 @@ function keepSecret(secret) {
   }
 }
 
-async function ask(path, options = {}) {
+async function ask(path, options = {}, timeoutMs = 20000) {
   const secret = readSecret();
   const headers = secret ? { Authorization: `Bearer ${secret}` } : {};
-  const answer = await fetch(path, { ...options, headers, signal: AbortSignal.timeout(20000) });
+  const answer = await fetch(path, { ...options, headers, signal: AbortSignal.timeout(timeoutMs) });
   if (answer.ok) return answer.json();
-  if (answer.status !== 422) throw new Error(`the node returned HTTP ${answer.status}: ${(await answer.text()).trim()}`);
+  const { status } = answer;
+  if (status !== 422) throw Object.assign(new Error(`the node returned HTTP ${status}: ${(await answer.text()).trim()}`), { status });
   const { reason, hint } = await answer.json();
   throw new Error(hint ? `${reason}; ${hint}` : reason);
 }
@@ -356,11 +288,7 @@ async function turn(count) {
       if (offered && status.has_controls) keepSecret(offered);
       showStatus(status);
       answeredMs = performance.now();
-      if (count % CURVES_EVERY === 0) {
-        const curves = await ask("/api/history");
-        window.onresize = () => showCurves(curves, status.services[status.run.mode]?.steps, status.run);
-        window.onresize();
-      }
+      if (count % CURVES_EVERY === 0) showCurves(await ask("/api/history"), status.run);
     } catch (error) {
       wait = showFailure(error);
       count = -1; // the curves first, once it is back

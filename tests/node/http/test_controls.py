@@ -40,6 +40,7 @@ def test_a_lender_acts_through_the_page(opened, tmp_path_factory):
         press("Pause for 2 hours", "paused")
         assert "resumes in" in page.inner_text("#reason")
         press("Resume", "training")
+        assert "text.txt" in page.inner_text("#sources")
 
         page.click("#limits summary")
         page.fill("[name=schedule_hours]", "<b>night</b>")
@@ -49,7 +50,12 @@ def test_a_lender_acts_through_the_page(opened, tmp_path_factory):
         hour = time.localtime().tm_hour
         page.fill("[name=schedule_hours]", f"{(hour + 8) % 24}-{(hour + 9) % 24}")
         node.command("config", "set", "upload_mbit_s", 5)
+        page.click('button:text-is("Save")')
+        page.wait_for_selector("#saved:has-text('Saved')")
+        page.fill("[name=download_mbit_s]", "8")  # while the node restarts to pause
         press("Save", "paused")
+        page.wait_for_selector("#saved:has-text('Saved')")
+        assert node.json("status")["limits"]["download_mbit_s"] == 8
         assert node.json("status")["limits"]["upload_mbit_s"] == 5
         press("Train now", "training")
 
@@ -57,5 +63,11 @@ def test_a_lender_acts_through_the_page(opened, tmp_path_factory):
         assert invite not in page.content()
         page.click("#inviting summary")
         assert page.inner_text("#invite:not(:empty)") == f"murmura join {invite}"
+        assert "STUN" in page.inner_text("#consent")
+        page.click('button:text-is("No")')
+        page.wait_for_selector("#consented:empty", state="attached")
+        page.fill("#code", "mistyped")
+        press("Connect", "training")
+        assert "copy the whole code" in page.inner_text("#connected.bad")
         assert page.evaluate("document.documentElement.scrollWidth") <= 360
         assert secret not in node.daemon.log.read_text()

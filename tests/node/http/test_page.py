@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
-import trio
 
 from murmura.node.http.access import Access
 from murmura.node.http.app import Shown, build_app
-from testkit.patience import PATIENCE_S
 from tests.node.cli.samples import (
     NOTICES,
     PEER,
@@ -24,6 +21,7 @@ from tests.node.cli.samples import (
     serving_status,
     troubled_status,
 )
+from tests.node.http.serving import serving
 
 pytestmark = [pytest.mark.guard, pytest.mark.process]
 
@@ -87,12 +85,8 @@ def status_of(mode: str, name: str = "try") -> dict[str, Any]:
     return status
 
 
-@contextlib.contextmanager
-def served(status: dict[str, Any], token: str = "") -> Iterator[int]:
-    """Serve the page with this status, on a thread with its own event loop; give its port."""
-    from hypercorn.config import Config
-    from hypercorn.trio import serve
-
+def served(status: dict[str, Any], token: str = "") -> contextlib.AbstractContextManager[int]:
+    """Serve the read-only page with this status, and yield its port."""
     shown = Shown(
         status=lambda: status,
         history=lambda: CURVES,
@@ -100,33 +94,7 @@ def served(status: dict[str, Any], token: str = "") -> Iterator[int]:
         ready=lambda: "",
         started=lambda: "",
     )
-    app = build_app(shown, Access(token=token), cookie="murmura-token")
-    config = Config()
-    config.bind = ["127.0.0.1:0"]
-    config.errorlog = None
-    began, ended = threading.Event(), trio.Event()
-    found: dict[str, Any] = {}
-
-    async def main() -> None:
-        found["trio"] = trio.lowlevel.current_trio_token()
-        async with trio.open_nursery() as nursery:
-            (bound,) = await nursery.start(serve_it)
-            found["port"] = int(bound.rpartition(":")[2])
-            began.set()
-            await ended.wait()
-            nursery.cancel_scope.cancel()
-
-    async def serve_it(*, task_status: Any) -> None:
-        await serve(app, config, task_status=task_status)
-
-    thread = threading.Thread(target=trio.run, args=(main,))
-    thread.start()
-    try:
-        assert began.wait(PATIENCE_S)
-        yield found["port"]
-    finally:
-        found["trio"].run_sync_soon(ended.set)
-        thread.join(20)
+    return serving(build_app(shown, Access(token=token), cookie="murmura-token"))
 
 
 @pytest.mark.parametrize("width", [1280, 360])
@@ -135,7 +103,7 @@ def test_the_swarm_is_drawn_and_fits_the_window(opened: Any, mode: str, width: i
     with served(status_of(mode)) as port:
         page = opened(f"http://127.0.0.1:{port}/", width)
         page.wait_for_selector(MAP_OF[mode])
-        page.wait_for_selector("#loss path")
+        page.wait_for_selector("#loss canvas")
         assert page.locator(MAP_OF[mode]).count() == {"pipeline": 3, "gossip": 4, "moe": 8}[mode]
         assert page.inner_text("#figures .figure >> nth=0") == "41 of 120\nstep"
         assert "isolated" in page.inner_text("#problems")
@@ -198,7 +166,7 @@ def test_nothing_is_fetched_from_elsewhere(opened: Any) -> None:
         page.on("request", lambda request: asked.append(request.url))
         page.goto(f"http://127.0.0.1:{port}/")
         page.wait_for_selector(".expert")
-        page.wait_for_selector("#loss path")
+        page.wait_for_selector("#loss canvas")
     assert len(asked) >= 5
     assert all(url.startswith((f"http://127.0.0.1:{port}/", "data:")) for url in asked)
 
@@ -252,10 +220,10 @@ def test_a_finished_run_shows_its_history_and_contributors(
         page = opened(f"http://127.0.0.1:{port}/", width)
         page.wait_for_selector("#marks li")
         assert page.inner_text("#state") == "finished"
-        join, amendment, best = (float(page.get_attribute(f"#loss .{k} line", "x1")) for k in steps)
-        assert (amendment - join) / (best - join) == pytest.approx(30 / 120)
-        assert float(page.get_attribute("#loss circle.first", "cx")) == amendment
-        assert float(page.get_attribute("#loss circle.second", "cx")) == best
+        plot = page.locator("#loss .u-over").bounding_box()
+        for kind, step in steps.items():
+            left = page.locator(f"#loss .{kind}").bounding_box()["x"] - plot["x"]
+            assert left == pytest.approx(plot["width"] * step / 120, abs=1)
         assert page.locator("#contributors td").all_inner_texts()[:4] == [
             MARKUP,
             "1,600",
@@ -283,12 +251,12 @@ def test_a_run_on_conversations_shows_its_score_samples_and_whole_rate(
     }  # fmt: skip
     with served(status) as port:
         page = opened(f"http://127.0.0.1:{port}/", width)
-        page.wait_for_selector("#rate svg")
+        page.wait_for_selector("#rate canvas")
         assert page.inner_text("#state") == "training"
         assert page.inner_text("#scores") == "taught rows\n11 of 12 right (28 more not asked)"
         assert page.inner_text("#sample") == "held out: Who? Ann"
         assert page.inner_text("#taught") == f"taught: {MARKUP} {MARKUP}"
-        assert page.locator("#rate path").count() == 2
+        assert page.evaluate("charts.rate.plot.data.slice(1)") == [[None, 20, 24], [10, 11, 12]]
         values = page.locator(".figure b")
         assert len(set(values.evaluate_all("all => all.map(b => b.offsetHeight)"))) == 1
         assert values.evaluate_all("all => all.every(b => b.scrollWidth <= b.clientWidth)")
@@ -347,4 +315,43 @@ def test_a_read_only_page_shows_what_a_lender_asks_and_no_controls(opened: Any) 
         page.wait_for_selector("#lent dd")
         for text in ("8,000\ntokens/s", "0.0002\nlearning rate", "5,000 tokens in 2 runs", MARKUP):
             assert text in page.inner_text("main")
-        assert page.locator("img, button:visible").count() == 0
+        assert page.locator("img, #controls:visible").count() == 0
+
+
+@pytest.mark.parametrize("private", [False, True])
+def test_it_names_absent_members_and_the_sources_of_a_public_run(
+    opened: Any, private: bool
+) -> None:
+    status = status_of("gossip")
+    status["run"]["private"] = private
+    status["network"]["names"] = {SLOW_PEER: MARKUP}
+    contact = {"peer_id": SLOW_PEER, "seconds_ago": 7200, "may_be_further": False}
+    status["services"]["presence"] = {"last_contacts": [contact]}
+    with served(status) as port:
+        page = opened(f"http://127.0.0.1:{port}/")
+        assert page.inner_text("#away .peer") == f"{MARKUP} (last contact 2 h 0 min ago)"
+        names = page.locator("#sources dd").all_inner_texts()
+        assert names == ([] if private else ["owner/tiny", "faq.csv"])
+        assert ("faq.csv" in page.request.get(f"{page.url}api/status").text()) != private
+
+
+def test_axis_labels_are_distinct_and_fit(opened: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    record = """() => {
+        const { prototype } = CanvasRenderingContext2D, { fillText } = prototype;
+        prototype.fillText = function (text, x, y) {
+            if (this.textAlign === "right" && this.canvas.closest("#loss"))
+                (window.labels ??= {})[text] = x - this.measureText(text).width;
+            fillText.call(this, text, x, y);
+        };
+    }"""
+    with served(status_of("gossip")) as port:
+        page = opened(f"http://127.0.0.1:{port}/", 360)
+        page.wait_for_selector("#loss canvas")
+        page.evaluate(record)
+        monkeypatch.setitem(CURVES, "validation", [])
+        for losses in ([0.00457, 0.00456, 0.00455], [9, 1, 1e-9], [1, 0, -1], [None, None, 2]):
+            monkeypatch.setitem(CURVES, "loss", losses)
+            margins = page.evaluate("async () => { labels = {}; await turn(0); return labels; }")
+            assert len(margins) >= 3
+            assert min(margins.values()) >= 0
+        assert page.errors == []

@@ -1,6 +1,6 @@
 """What other machines see of a node with private data."""
 
-from murmura.node.http.redaction import redacted
+from murmura.node.http.redaction import HIDDEN, redacted
 
 
 def test_samples_are_withheld_and_scores_are_not():
@@ -8,3 +8,10 @@ def test_samples_are_withheld_and_scores_are_not():
     answers = {"step": 4, "taught": {"asked": 2, "right": 1, "rows": 9}, "held_out": None}
     section = {"sample": sample, "taught_sample": sample, "answers": answers}
     assert redacted(section) == {"sample": None, "taught_sample": None, "answers": answers}
+
+
+def test_sources_are_withheld_and_absent_members_are_not():
+    assert redacted({"model": "ours", "data": "faq.csv"}) == {"model": HIDDEN, "data": HIDDEN}
+    contact = {"peer_id": "12D3KooW", "seconds_ago": 90, "may_be_further": True}
+    services = {"presence": {"last_contacts": [contact]}, "delivery": {"awaited": "12D3KooW"}}
+    assert redacted(services) == services
