@@ -55,6 +55,7 @@ class DataSettings(KindSettings):
     """Channels, height, width and classes of images, as far as is known before they are read."""
 
     # Keys of some kinds, with their values in all others.
+    hub: str = ""
     subset: str = ""
     train_split: str = ""
     partition: str = ""

@@ -17,18 +17,16 @@ _STORED: Final = "stored with the run"
 def model_name(run: RunSpec, state_dir: Path) -> str:
     if origin := run.model.published:
         return origin.name
-    return _place_name(run.model.folder, state_dir) if run.model.directory else run.model.kind
+    return _place_name(run.model.folder, state_dir) if run.model.directory else "defined in code"
 
 
 def data_name(run: RunSpec, place: str, state_dir: Path) -> str | None:
     """`place` is where the operator has put the data, or empty."""
-    if hub := getattr(run.data, "hub", ""):
-        return str(hub)
+    if run.data.hub:
+        return run.data.hub
     if place := place or run.data.pattern:
         return _place_name(place, state_dir)
-    if run.has_own_data:
-        return None
-    return _STORED if run.data.is_shareable else run.data.kind
+    return _STORED if run.data.is_shareable else None
 
 
 @functools.lru_cache(maxsize=8)  # a status must not wait for the disk
