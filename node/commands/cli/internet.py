@@ -19,7 +19,7 @@ from murmura.node.stored.run.membership import read_invite
 def settled_for_owner(effective: EffectiveSettings, *, asks: bool) -> EffectiveSettings:
     """Ask once on each machine. Raises Abort, NodeError."""
     is_due = asks and effective.setting("internet").origin == "default"
-    return _settled(effective, "Will friends join from another network?" if is_due else "")
+    return _settled(effective, "Will machines join from another network?" if is_due else "")
 
 
 def settled_for_guest(effective: EffectiveSettings, *, asks: bool) -> EffectiveSettings:

@@ -272,7 +272,7 @@ def _invitation(participation: Participation, *, shows_secret: bool) -> Iterator
 
 
 async def _wait_for_mapping(participation: Participation) -> None:
-    """With a mapped port in the invite, friends need no reply code."""
+    """With a mapped port in the invite, others need no reply code."""
     machine = participation.machine
     with trio.move_on_after(MAPPED_S if maps_port(machine.config) else 0.0):
         while not any(map(is_open, machine.host.addresses())):  # noqa: ASYNC110 - polls

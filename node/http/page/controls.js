@@ -110,7 +110,7 @@ form.onsubmit = (event) => {
 function reachText({ reach, internet }) {
   if (reach === "anywhere") return "It works from any network.";
   if (reach === "with a reply") return "On another network, it prints a reply code: enter that below.";
-  return `It works only on this network.${internet ? " Friends elsewhere need a relay: see `murmura help connecting`." : ""}`;
+  return `It works only on this network.${internet ? " Machines elsewhere need a relay: see `murmura help connecting`." : ""}`;
 }
 
 function showInvite(invite) {
