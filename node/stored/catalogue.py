@@ -16,11 +16,9 @@ from murmura.node.machine.host.paths import REPORT_SUFFIX, Paths
 from murmura.node.stored.run.disk import stored_spec
 from murmura.node.stored.run.versions import Version, read_version
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.node.stored.team.store import Teams
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import shown
-from murmura.protocols.team.announcement import content_of
 from murmura.swarm.state.checkpoint import FOLDER
 from murmura.swarm.state.final import FINAL
 
@@ -37,8 +35,6 @@ class Entry:
     is_one_of_several: bool = False
     """Another run has the same name."""
     version: Version | None = None
-    team_runs: tuple[RunID, ...] = ()
-    """If it is one of several: the runs of its team, oldest first."""
 
     @property
     def name(self) -> str:
@@ -85,16 +81,7 @@ def catalogue(paths: Paths) -> list[Entry]:
         return _normalized(entry.name), number, str(entry.run_id)
 
     names = Counter(entry.name for entry in entries)
-    return sorted(
-        (_among_namesakes(e, paths) if names[e.name] > 1 else e for e in entries), key=order
-    )
-
-
-def _among_namesakes(entry: Entry, paths: Paths) -> Entry:
-    with suppress(NodeError):  # a damaged record only leaves the name ambiguous
-        if team := Teams(paths).of_run(entry.run_id):
-            entry = replace(entry, team_runs=content_of(team.newest).runs)
-    return replace(entry, is_one_of_several=True)
+    return sorted((replace(e, is_one_of_several=names[e.name] > 1) for e in entries), key=order)
 
 
 def find_run(paths: Paths, name: str) -> Entry:
@@ -104,16 +91,8 @@ def find_run(paths: Paths, name: str) -> Entry:
 
 def choose(entries: Sequence[Entry], name: str, prefix_min: int = _PREFIX_MIN) -> Entry:
     """A job's name means its newest finished version, or else its newest. Raises NodeError."""
-    versions = _followed(entries, name, prefix_min) or versions_called(entries, name, prefix_min)
+    versions = versions_called(entries, name, prefix_min)
     return next((entry for entry in reversed(versions) if entry.has_finished), versions[-1])
-
-
-def _followed(entries: Sequence[Entry], name: str, prefix_min: int) -> list[Entry]:
-    """A follower has no records of versions, but knows in which order its team has run them."""
-    found = [entry for entry in entries if entry.is_called(name, prefix_min)]
-    order = found[0].team_runs if found else ()
-    is_one_job = all(e.run_id in order and e.name == found[0].name and not e.version for e in found)
-    return sorted(found, key=lambda entry: order.index(entry.run_id)) if is_one_job else []
 
 
 def versions_called(

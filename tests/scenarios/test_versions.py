@@ -142,6 +142,7 @@ def test_a_follower_comes_along_on_the_first_invite(is_split):
         job.write(8)
         assert "Earlier invites lead to it" in await job.train(options)
         assert friend.run.run_id == exported_run(Path("result"))
+        assert "notes@2" in await friend.output("runs")
         await friend.output("export notes theirs")
         assert exported_run(Path("theirs")) == friend.run.run_id
         await job.owner.output("export notes@1 again")

@@ -25,6 +25,7 @@ from murmura.node.stored.run_file.reading import (
     refused_pattern,
 )
 from murmura.node.stored.team.store import RunSettings, Team, Teams
+from murmura.node.stored.team.succession import number_namesakes
 from murmura.protocols.ids import RunID
 from murmura.protocols.invite import invite_from_text
 from murmura.protocols.run import RunSpec
@@ -91,6 +92,8 @@ def prepare_folder(effective: EffectiveSettings) -> Team:
         keep_pass(folder, invite.relay)
     inherit_access(folder, later.access)
     write_atomically(folder / KEPT_RUN, later.canonical)
+    if not team.entered.is_founder:
+        number_namesakes(effective.paths, later.runs)
     if (settings := run_settings(effective.config)) != team.entered.settings:
         teams.keep(replace(team, entered=replace(team.entered, settings=settings)))
     return team

@@ -11,8 +11,9 @@ from murmura.node.stored.amendments.store import Store, inherit_access
 from murmura.node.stored.run.disk import stored_spec
 from murmura.node.stored.run.membership import Membership, kept_addresses
 from murmura.node.stored.run.relay_pass import keep_pass, stored_pass
-from murmura.node.stored.run.versions import Version
+from murmura.node.stored.run.versions import Version, keep_version, read_version
 from murmura.node.stored.team.store import ADDRESSES_MAX, Team, Teams
+from murmura.protocols.ids import RunID
 from murmura.protocols.ports import Signer
 from murmura.protocols.run import RunSpec
 from murmura.protocols.team.announcement import (
@@ -82,3 +83,22 @@ def succeeding_team(
     )
     known = dict.fromkeys((*kept_addresses(source), *(team.addresses if team else ())))
     return Team(newest=announcement.signed(founder), addresses=tuple(known)[:ADDRESSES_MAX])
+
+
+def number_namesakes(paths: Paths, runs: Sequence[RunID]) -> None:
+    """On a follower, record a team's newest run and those of the same name as versions of one job."""
+    names = {run: spec.name for run in runs if (spec := stored_spec(paths.run_dir(run), run))}
+    namesakes = [run for run, name in names.items() if name == names.get(runs[-1])]
+    for run in namesakes if len(namesakes) > 1 else ():
+        if read_version(paths.run_dir(run), run) is None:
+            number = runs.index(run) + 1
+            version = Version(
+                run=run,
+                job=f"{runs[0].short}/{names[run]}",
+                number=number,
+                created_unix_s=paths.kept_run(run).stat().st_mtime,
+                turn=number,
+                data="",
+                options={},
+            )
+            keep_version(paths, version)

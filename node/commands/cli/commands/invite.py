@@ -61,7 +61,7 @@ def command(*, as_json: bool, node: ChosenNode) -> None:
 def _next_step(answer: dict[str, Any]) -> str:
     if answer.get("internet") is False:
         return "use `murmura config set internet true`, which allows STUN and a port mapping"
-    return "see `murmura help connecting`"
+    return "use a relay, Tailscale or WireGuard (see `murmura help connecting`)"
 
 
 def _limitation(addresses: list[str]) -> str:
