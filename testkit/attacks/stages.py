@@ -39,7 +39,7 @@ def _without_a_layer(module: nn.Module) -> AbstractContextManager[object]:
 def _without_adapters(module: nn.Module) -> Iterator[None]:
     with ExitStack() as hooks:
         for name, each in module.named_modules():
-            if name.endswith("lora_B.default"):
+            if name.endswith("lora_A.default"):  # fused adapters never call their second layer
                 hooks.enter_context(each.register_forward_hook(lambda _, inputs, y: 0 * y))
         yield
 
