@@ -44,6 +44,8 @@ class DeliveryRecord:
 
     owner: PeerID | None = None
     """The owner's node; None if it has not been heard from, or has left."""
+    key: PeerID | None = None
+    """The owner key that has vouched for it."""
     received: bytes = b""
     """The last revision whose result it has confirmed."""
     finished: bytes = b""

@@ -50,6 +50,25 @@ def test_a_host_hands_its_experts_over_after_a_long_step(tmp_path_factory):
         assert section["experts_adopted"] == 0
 
 
+@pytest.mark.parametrize("mode", MODES)
+def test_a_guest_keeps_the_result_for_an_absent_owner(mode, tmp_path_factory):
+    with daemons() as started:
+        team = Team(mode, tmp_path_factory.mktemp("c"), started)
+        team.start("--deliver")
+        team.until(lambda section: section["finished"])
+        with team.fault(SLOW_STEPS):
+            team.amend("--steps", 60)
+            team.until(lambda section: (section["step"] or 0) > team.run.training.steps)
+            assert team.owner.daemon.stop() == 0
+        resting = team.guest.until_status(lambda status: status["life"]["state"] == "paused")
+        assert mode not in resting["services"]
+        assert resting["services"]["delivery"]["awaited"]
+        team.owner.start()
+        ends = team.until(lambda section: section["finished"])
+        assert {section["step"] for section in ends} == {60}
+        team.guest.until_status(lambda status: not status["services"]["delivery"]["awaited"])
+
+
 def check_run(mode, folder, write):
     with daemons() as started:
         team = Team(mode, folder, started, write=write)

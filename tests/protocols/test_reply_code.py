@@ -4,7 +4,7 @@ import pytest
 
 from murmura.protocols.codes import CodeError
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.reply_code import punch_targets, reply_code, reply_from_text
+from murmura.protocols.reply_code import is_whole, punch_targets, reply_code, reply_from_text
 
 PEER = PeerID.from_ed25519(bytes(32))
 RUN, KEY = RunID(bytes(32)), b"k" * 32
@@ -28,3 +28,10 @@ def test_other_addresses_are_refused(address):
 def test_only_public_ip_addresses_are_punched():
     others = ["/ip4/10.0.0.1/tcp/9", "/dns4/example.org/tcp/9", "/ip4/192.0.2.1/tcp/x"]
     assert punch_targets([*others, ADDRESS]) == ["/ip6/2001:db8::1/udp/9/quic-v1"]
+
+
+def test_a_code_is_whole_with_the_words_before_it_and_with_line_breaks():
+    peer = PeerID.from_ed25519(bytes(32))
+    code = reply_code(peer, ["/ip4/192.0.2.1/udp/1/quic-v1"], RunID(bytes(32)), None)
+    assert is_whole(f"send them this reply code: murmura connect {code[:60]}\n{code[60:]}\n")
+    assert not is_whole(code[:60])

@@ -80,8 +80,9 @@ class Delivery:
             self._tell_once()
         while self._machine.config.deliver and self._machine.lifecycle.takes_work:
             if self._waiting is None and self.is_owed and self._completion.has_result:
-                self._waiting = Waiting(trio.current_time(), self._patience_s, is_resting=False)
+                self._begin_waiting()
             if self._waiting is not None:
+                self._restart_if_unfinished()
                 await self._follow(self._waiting)
             await trio.sleep(_LOOK_S)
         await trio.sleep_forever()
@@ -96,7 +97,8 @@ class Delivery:
     @property
     def is_owed(self) -> bool:
         """Whether this node is to stay after the end of the run."""
-        is_willing = self._machine.config.deliver and not self._has_given_up
+        config = self._machine.config
+        is_willing = config.deliver and (config.host or config.train) and not self._has_given_up
         return is_willing and self._lacks_receipt and not self._has_moved_on()
 
     def load_for_export(self) -> None:
@@ -124,6 +126,19 @@ class Delivery:
             return False
         serves_from_disk = bool(info_of(run.mode).duty)
         return serves_from_disk or read_final(self._path.parent, run) is not None
+
+    def _begin_waiting(self) -> None:
+        if self._record.key == self._participation.owner_key():
+            self._waiting = Waiting(trio.current_time(), self._patience_s, is_resting=False)
+        else:  # the former owner's receipt would be refused
+            self._store(replace(self._record, owner=None))
+
+    def _restart_if_unfinished(self) -> None:
+        """A damaged final checkpoint means more training, for which the hours and the device hold."""
+        machine = self._machine
+        if self.has_rested and self._participation.progress().samples_trained:
+            self._store(replace(self._record, finished=b""))
+            machine.lifecycle.drain_to_restart("to train again", machine.pausing.hand_over_s)
 
     async def _follow(self, waiting: Waiting) -> None:
         is_needed = self.is_owed and await self._completion.is_needed()
@@ -199,7 +214,7 @@ class Delivery:
             raise Refusal("not-here", "this node does not know that owner key")
         owner = None if receipt.has_left else incoming.peer
         received = receipt.revision or self._record.received  # the owner may have two nodes
-        self._store(replace(self._record, owner=owner, received=received))
+        self._store(replace(self._record, owner=owner, key=key, received=received))
 
     def _store(self, record: DeliveryRecord) -> None:
         if record != self._record:

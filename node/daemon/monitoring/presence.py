@@ -51,6 +51,7 @@ class Presence:
         self._path = membership.folder / _FILE
         self._contacts = read_record(LastContacts, self._path, membership.run_id) or LastContacts()
         self._stored_s = -math.inf
+        self._stored_count = len(self._contacts.contacts)
         self._has_had_company = False
         participation.names.learn({each.peer: each.name for each in self._contacts.contacts})
 
@@ -62,6 +63,7 @@ class Presence:
             while True:
                 self.table.connected(trio.current_time(), set(await machine.host.peers()))
                 self._note_company()
+                self._store_if_due()
                 self._send_updates(nursery)
                 peer = self.table.take_ping(trio.current_time())
                 if peer is not None and not machine.rates.is_exhausted:
@@ -136,12 +138,8 @@ class Presence:
         continues_alone = is_first and self._participation.progress().in_run
         if continues_alone:
             lifecycle.joined("continuing without the other members")
-        before = len(self._contacts.contacts)
         self._contacts = self._contacts.updated(unix_s(), self.table.reports, self.table.left)
         lifecycle.others_left = self.table.others_left or continues_alone or self._is_left_to_finish
-        is_due = self.table.reports and trio.current_time() >= self._stored_s + _STORE_S
-        if is_due or len(self._contacts.contacts) != before:
-            self._store_contacts()
 
     @property
     def _is_left_to_finish(self) -> bool:
@@ -150,7 +148,13 @@ class Presence:
         have_stopped = bool(contacts) and all(contact.has_stopped for contact in contacts)
         return self._machine.config.deliver and have_stopped
 
+    def _store_if_due(self) -> None:
+        is_old = self.table.reports and trio.current_time() >= self._stored_s + _STORE_S
+        if is_old or len(self._contacts.contacts) != self._stored_count:
+            self._store_contacts()
+
     def _store_contacts(self) -> None:
+        self._stored_count = len(self._contacts.contacts)
         self._stored_s = trio.current_time()
         with suppress(OSError):
             write_sealed(self._path, self._participation.membership.run_id, encode(self._contacts))
