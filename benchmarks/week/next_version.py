@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from typing import Final
 
 from benchmarks.week.events.scene import Scene
@@ -17,6 +18,8 @@ async def start_next_version(scene: Scene) -> None:
     for node in group.members:
         await scene.stop(node)
     group.is_revised = True
+    if group.job_export(owner).is_dir():  # the next version is a byte model, in one file
+        shutil.rmtree(group.job_export(owner))
     write_text(group.run.write_data(owner), member=9, paragraphs=200)
     for node in members:
         group.change_command(

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import re
+import shutil
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import partial
@@ -10,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from murmura.node.commands.create.kept import kept_path
+from murmura.node.machine.host.paths import default_state_dir
 from testkit.swarm.export.gguf.exports import write_mixture
 from testkit.swarm.huggingface.families import write_family
 from testkit.swarm.huggingface.peft_adapters import write_adapters
@@ -213,13 +216,14 @@ class Run:
         self.start_node(owner, f"--run {self.file} --private {flags}")
 
     async def train(self, owner: Node, flags: str = "") -> None:
-        """Found it with `murmura train`, which finds the edited run file as if it had kept it."""
+        """Found it with `murmura train`, which finds the edited run file and its key as its own."""
         await self.write(owner)
         data = self.write_data(owner)
         kept = kept_path(str(data), owner.state_dir / "texts")
         kept.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         owner.state_dir.chmod(0o700)
         kept.write_text(self.file.read_text())
+        shutil.copy(default_state_dir(os.environ) / "owner.key", owner.state_dir)
         self.start_node(owner, f"{data} {flags}")
 
     async def join(self, node: Node, member: Node, flags: str = "") -> None:
