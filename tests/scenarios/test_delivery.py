@@ -70,6 +70,7 @@ def test_an_unattended_member_gives_up_and_delivers_later_outside_its_hours():
         theirs = model_hash(Path("b-result"))
         assert "checkpoint saved at step" in owner.daemon.stderr
         assert said(friend, "idle and online for 1 min 40 s")
+        assert "[############] 24/24, paused: keeping" in friend.daemon.stdout
         await ends(world, friend)
         assert said(friend, "a (the run's owner) may lack the model")
 

@@ -205,7 +205,7 @@ def _new(command: Command, paths: Paths, run: RunSpec, versions: Sequence[Versio
     notice = f"Version {version.number} of {run.name} starts from the beginning, with {changes}."
     permit = None if command.start_over else permit_for(paths, run, started)
     if permit:
-        notice += " Earlier invites lead to it."
+        notice += " Earlier invites lead to it only with `murmura join INVITE --follow`."
     elif kept_addresses(paths.run_dir(last.run)):
         notice += " Its members need the new invite."
     version = replace(version, permit=permit)

@@ -92,7 +92,10 @@ class Delivery:
             self._report_end()
 
     def status(self) -> dict[str, Any]:
-        return {"awaited": str(self._record.owner) if self._waiting and self.is_owed else None}
+        if not (self._waiting and self.is_owed):
+            return {"awaited": None, "final_step": None}
+        steps = self._participation.run.training.steps
+        return {"awaited": str(self._record.owner), "final_step": steps}
 
     @property
     def is_owed(self) -> bool:
@@ -179,9 +182,9 @@ class Delivery:
         if self._has_told:
             return
         self._has_told = True
-        limit = "until they repeat their command, or you stop it"
+        limit = "until their node connects, or you stop it"
         if self._patience_s < math.inf:
-            limit = f"for {duration(self._patience_s)}, in case they repeat their command"
+            limit = f"for {duration(self._patience_s)}, in case their node connects"
         log.info(
             "The model has not reached %s. This node stays idle and online %s.",
             self._owner,
@@ -197,7 +200,7 @@ class Delivery:
             log.info("The run's owner no longer needs this model.", extra=DISPLAY)
         elif self._lacks_receipt:
             log.warning(
-                "%s may lack the model; to deliver it, start this node again while theirs runs,"
+                "%s may lack the model; to deliver it, start this node again when they are back,"
                 " or send them what `murmura export PATH` writes",
                 self._owner,
             )

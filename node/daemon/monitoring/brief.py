@@ -157,6 +157,8 @@ class Brief:
                 told, further = further, further_text(view.members)
                 if further and not (told or view.activity.is_finished):
                     self.screen.say(f"{further}.")
+                elif told and view.members.others:
+                    self.screen.say("Connected again. This node continues from the furthest model.")
                 line = complete_hints(progress_bar(view))
                 self.screen.show_status(line)
                 if not self.screen.redraws and line != printed and trio.current_time() >= due_s:

@@ -51,6 +51,10 @@ log = logging.getLogger(__name__)
 
 _LOOK_S: Final = 2.0
 _DIAL_S: Final = 10.0
+_MOVED_ON: Final = (
+    "the team has moved to a later run, so this model is not the newest; to take part, join with a"
+    " new invite, or use `murmura join INVITE --follow` for all of the owner's runs"
+)
 _FOLLOWERS_AHEAD: Final = (
     "followers do not return to an earlier version; they can take part with"
     " `murmura join INVITE --no-follow`"
@@ -164,7 +168,7 @@ class TeamService:
         if self.is_behind and self._has_founded and team and team.entered is None:
             return _FOLLOWERS_AHEAD if team.addresses else ""  # the owner has chosen this version
         if self.is_behind and self._can_move and not self._follows:
-            return "the team has moved to a later run; to take part, restart with `murmura run --join INVITE --follow`"
+            return _MOVED_ON
         return self._skipped or next(iter(self._core.obstacles.values()), "")
 
     # --- talking to members ---

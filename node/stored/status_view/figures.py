@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from murmura.node.stored.status_view.activity import Activity
 from murmura.node.stored.status_view.members import Members
-from murmura.node.stored.status_view.sections import Section, Status, section_of
+from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
 from murmura.protocols.shown import duration
 
 
@@ -59,9 +59,10 @@ def figures_of(report: Status, members: Members, activity: Activity) -> Figures:
     if count and any(row["peer_id"] not in present for row in section.get("members", ())):
         count = min(count, len(present))
     rates = {} if activity.word == "waiting" else section
+    final_step = service_of(report, "delivery").get("final_step")  # its model may not be loaded
     return Figures(
-        step=section.get("step"),
-        steps=section.get("steps"),
+        step=section.get("step", final_step),
+        steps=section.get("steps", final_step),
         loss=section.get("loss"),
         validation_loss=section.get("held_out_loss"),
         validation_step=_validation_step(report.get("history")),

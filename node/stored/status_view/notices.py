@@ -33,7 +33,8 @@ def notices_of(report: Status, members: Members) -> Iterator[Notice]:
     for problem in report["unhealthy_reasons"]:
         yield Notice("problem", members.named(problem))
     is_settled = report["network"]["peers"] or service_of(report, "presence").get("others_left")
-    if not (report["healthy"] and is_settled):
+    is_resting = service_of(report, "pausing").get("is_resting")
+    if not (report["healthy"] and (is_settled or is_resting)):
         for failure in dict.fromkeys(failed_dials(service_of(report, "joining"), members.away)):
             yield Notice("address", failure)
     if not section_of(report).get("finished") and (further := further_text(members)):
