@@ -167,11 +167,15 @@ def test_plan_compares_with_the_pipeline_that_new_writes(job, mbit):
 
 
 @pytest.mark.parametrize(
-    ("stages", "seconds", "said"),
-    [(3, 600, "newest complete copy"), (0, 0, "not needed")],
+    ("options", "seconds", "said"),
+    [
+        ({"stages": 3}, 600, "newest complete copy"),
+        ({}, 600, "in reserve"),
+        ({"mode": "gossip"}, 0, "not needed"),
+    ],
 )
-def test_only_a_split_model_gets_a_failover(stages, seconds, said):
-    planned = plan(LARGE, MACHINES["4090"], stages=stages, failover=10)
+def test_only_a_run_that_can_wait_for_members_gets_a_failover(options, seconds, said):
+    planned = plan(LARGE, MACHINES["4090"], failover=10, **options)
     assert planned.run.deadlines.failover_s == seconds
     assert said in screen(planned)
 
