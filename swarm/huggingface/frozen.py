@@ -15,7 +15,7 @@ from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
 from murmura.swarm.hosting.progress import advance
-from murmura.swarm.huggingface.quantization import BLOCK, dequantize, quantize
+from murmura.swarm.huggingface.quantization import BLOCK, dequantize, quantize_matrix
 
 aten: Final = torch.ops.aten
 _CPU_ELEMENTS: Final = 1 << 20
@@ -29,10 +29,7 @@ def freeze(tensor: Tensor, bits: int) -> Tensor:
         return tensor.float()
     if bits >= 16 or tensor.size(-1) % BLOCK:
         return FrozenWeight(tensor if tensor.element_size() == 2 else tensor.bfloat16())
-    rows = tensor.flatten(0, -2)
-    codes, scales = (row.new_empty(len(rows), row.size(1)) for row in quantize(rows[:1], bits))
-    for span in _row_spans(*rows.shape, elements=_CPU_ELEMENTS):
-        codes[span], scales[span] = quantize(rows[span], bits)
+    codes, scales = quantize_matrix(tensor.flatten(0, -2), bits)
     return FrozenWeight(codes.view(*tensor.shape[:-1], -1), scales.view(*tensor.shape[:-1], -1))
 
 

@@ -12,10 +12,12 @@ import torch
 from torch import Tensor
 
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.progress import advance
 from murmura.swarm.model_files.offline import offline
 
 BLOCK: Final = 64
 _INT8_MAX: Final = 127
+_SPAN_ELEMENTS: Final = 1 << 20
 
 
 @functools.cache
@@ -43,6 +45,17 @@ def quantize(rows: Tensor, bits: int) -> tuple[Tensor, Tensor]:
         codes = (blocks / scales).nan_to_num_().mul_(_INT8_MAX).round_().to(torch.int8)
     # A scale is one of the values, so their own type holds it exactly.
     return codes.view(len(rows), -1), scales.to(rows.dtype).view(len(rows), -1)
+
+
+def quantize_matrix(rows: Tensor, bits: int) -> tuple[Tensor, Tensor]:
+    """Like `quantize`, a few rows at a time."""
+    codes, scales = (row.new_empty(len(rows), row.size(1)) for row in quantize(rows[:1], bits))
+    count = max(1, _SPAN_ELEMENTS // rows.size(1))
+    for start in range(0, len(rows), count):
+        advance()
+        span = slice(start, start + count)
+        codes[span], scales[span] = quantize(rows[span], bits)
+    return codes, scales
 
 
 def dequantize(codes: Tensor, scales: Tensor, dtype: torch.dtype) -> Tensor:
