@@ -1,0 +1,1 @@
+"""What training asks of a GPU, counted at full size without one."""

@@ -1,0 +1,106 @@
+"""Count the kernel launches, waits and bytes of Murmura's jobs on three simulated GPUs.
+
+`murmura new` chooses each run, and the real code trains it at full size without arithmetic. Counts
+are exact, and times are estimates. Prints JSON on stdout, and exits with 1 if a bound is missed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import redirect_stdout, suppress
+from pathlib import Path
+from typing import Final
+
+from benchmarks.bounds import measured_outside, report_and_exit
+from benchmarks.gpu_cost.baseline import fastest_trl
+from benchmarks.gpu_cost.jobs import JOBS, chosen_run, write_job
+from benchmarks.gpu_cost.steps import Figures, middle_stage, whole_model
+from benchmarks.gpu_cost.whole_job import forecast_ratio, pipeline_hours
+from testkit.devices.costs import CARDS
+
+AT_LEAST: Final = {"lora_speed_to_trl": 1.3, "qlora_speed_to_trl": 1.6}
+AT_MOST: Final = {
+    "mixture_launches_per_token": 30,
+    "mixture_waits_per_microbatch": 50,
+    "t4_stage_time_to_3060": 1.6,
+    "jobs_over_memory": 0,
+}
+_COMPARED: Final = ("lora", "qlora")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.gpu_cost", description=__doc__)
+    parser.add_argument("--json", action="store_true", help="print only JSON, without progress")
+    parser.add_argument("--jobs", nargs="+", choices=JOBS, default=list(JOBS))
+    parser.add_argument("--cards", nargs="+", choices=CARDS, default=list(CARDS))
+    options = parser.parse_args()
+    started_s = time.monotonic()
+    jobs: dict[str, dict[str, Figures]] = {job: {} for job in options.jobs}
+    with redirect_stdout(sys.stderr):
+        for job, traces in jobs.items():
+            for card, figures in _traces(job, options.cards):
+                traces[card] = figures
+                if not options.json:
+                    print(f"{time.monotonic() - started_s:.0f} s, {job} on a {card}: {figures}")
+    found = _summary(jobs)
+    report_and_exit(found | {"jobs": jobs}, measured_outside(found, AT_LEAST, AT_MOST), started_s)
+
+
+def _traces(job: str, cards: Sequence[str]) -> Iterator[tuple[str, Figures]]:
+    with tempfile.TemporaryDirectory() as folder:
+        write_job(JOBS[job], Path(folder))
+        for card in cards:
+            yield card, _trace(job, card, Path(folder))
+
+
+def _trace(job: str, card_name: str, folder: Path) -> Figures:
+    card = CARDS[card_name]
+    try:
+        run = chosen_run(JOBS[job], card, folder)
+    except ValueError as error:
+        return {"refused": str(error)}
+    if run.mode == "pipeline":
+        found = middle_stage(run, card, folder)
+        found["hours"] = pipeline_hours(run, found)
+    else:
+        found, rows = whole_model(run, card, folder, infers=job in _COMPARED)
+        if job in _COMPARED and card_name == "4090":
+            found["trl"] = fastest_trl(run, rows, card)
+    return found | {"forecast_ratio": forecast_ratio(run, card, found)}
+
+
+def _summary(jobs: dict[str, dict[str, Figures]]) -> Figures:
+    """Leave out the figures whose jobs were not traced."""
+
+    def per_token(job: str, card: str, key: str) -> float:
+        return float(jobs[job][card][key] / jobs[job][card]["tokens"])
+
+    def speed_to_trl(job: str) -> float:
+        return float(jobs[job]["4090"]["trl"]["ms"] / jobs[job]["4090"]["ms"])
+
+    formulas: dict[str, Callable[[], float]] = {
+        "lora_speed_to_trl": lambda: speed_to_trl("lora"),
+        "qlora_speed_to_trl": lambda: speed_to_trl("qlora"),
+        "mixture_launches_per_token": lambda: per_token("mixture", "4090", "launches"),
+        "mixture_waits_per_microbatch": lambda: jobs["mixture"]["4090"]["waits"],
+        "t4_stage_time_to_3060": lambda: (
+            per_token("stage", "T4", "ms") / per_token("stage", "3060", "ms")
+        ),
+        "mixture_hours_on_3060s": lambda: jobs["mixture"]["3060"]["hours"]["total"],
+    }
+    found: Figures = {}
+    for name, formula in formulas.items():
+        with suppress(KeyError):
+            found[name] = formula()
+    traces = [(CARDS[card], each) for cards in jobs.values() for card, each in cards.items()]
+    over = sum(each.get("peak_gib", 0) > card.free_gib for card, each in traces)
+    refused = sum("refused" in each for _, each in traces)
+    return found | {"jobs_over_memory": over, "jobs_refused": refused}
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,152 @@
+"""Traces Murmura's learner and stages. Each first meets its longest input, which gives the peak."""
+
+from __future__ import annotations
+
+import random
+import statistics
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+
+import torch
+from torch import Tensor
+
+from benchmarks.gpu_cost.jobs import UNHASHED
+from murmura.node.machine.host.config import NodeConfig
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.data.sequences import PADDING
+from murmura.swarm.hosting.device import precision
+from murmura.swarm.huggingface.frozen import FrozenWeight, freeze
+from murmura.swarm.huggingface.language_model import CachedSession
+from murmura.swarm.huggingface.quantization import BLOCK
+from murmura.swarm.learner.batch import tensors_of
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.reading import read_together
+from murmura.swarm.learner.task import Task, open_task
+from murmura.swarm.pipeline.stage.model import open_stage
+from murmura.swarm.pipeline.trainer.data import load_dataset
+from murmura.swarm.planning.sample_cost import mean_tokens
+from murmura.swarm.preferences.loss import apart
+from testkit.devices.costs import Card
+from testkit.devices.simulated import CARD, NAME
+from testkit.devices.tracer import Tracer, patched, tracing
+
+Figures: TypeAlias = dict[str, Any]
+
+_SURVEYED_ROWS: Final = 512
+_SURVEYED_STEPS: Final = 256
+
+
+def whole_model(
+    run: RunSpec, card: Card, folder: Path, *, infers: bool
+) -> tuple[Figures, list[list[int]]]:
+    """Return the figures of a typical step, and its rows with `~t` for tokens that are not learned."""
+    with patched(UNHASHED):
+        task = open_task(run, kept_in=folder)
+    size = run.training.batch
+    steps = (range(step * size, (step + 1) * size) for step in range(_SURVEYED_STEPS))
+    longest = max(steps, key=lambda positions: sum(task.batch_at(positions).costs()))
+    typical = _typical(task.batch_at(range(_SURVEYED_ROWS)).costs(), size)
+    rows = _rows(run, task, typical)
+    with _without_weights(run, card) as tracer:
+        batches = task.batches(0, salt=b"")
+        learner = Learner(run, task, batches, seed=0, device=NAME, speedups=NodeConfig().speedups)
+        if float16 := learner.passes.acceleration.float16:
+            float16._is_checked = True  # that happens once in a run
+        for positions in (longest, typical):
+            timeline = tracer.restart()
+            parts = len(list(learner.passes.microbatches.split(task.batch_at(positions))))
+            assert learner.train_samples(positions, progress=0, scale=1).finite
+        assert not learner.warnings
+        found = {"rows": size, "tokens": sum(map(len, rows)), "microbatches": parts}
+        found |= timeline.figures()
+        if infers:
+            found |= _inference(learner.hosted.module, rows, tracer)
+        return found | {"peak_gib": round(tracer.peak_bytes / 2**30, 2)}, rows
+
+
+def middle_stage(run: RunSpec, card: Card, folder: Path) -> Figures:
+    """Return the figures of a microbatch of mean length, without the codec and the optimizer."""
+    with patched(UNHASHED):
+        sampler = load_dataset(run, kept_in=folder)
+    inputs = [tensors_of(sampler.training_batch(step, 0))[0] for step in range(_SURVEYED_STEPS)]
+    mean = statistics.fmean(map(Tensor.numel, inputs))
+    typical = min(inputs, key=lambda tokens: abs(tokens.numel() - mean))
+    pipeline = pipeline_of(run)
+    rows = run.training.batch // pipeline.microbatches
+
+    def passes(*in_flight: Tensor) -> Figures:
+        sent = [(x >= PADDING)[..., None] * torch.ones(pipeline.model.width) for x in in_flight]
+        timeline = tracer.restart()
+        for key, x in enumerate(sent):
+            stage.forward(x, key=key)
+        stage.backward(x, x, count=True, key=key)
+        stage.kept.clear()
+        return dict(timeline.figures())
+
+    with _without_weights(run, card) as tracer:
+        stage = open_stage(run, 1, "cuda")
+        passes(typical, max(inputs, key=Tensor.numel))
+        found = {"rows": rows, "tokens": round(rows * mean_tokens(run))} | passes(typical)
+        if run.model.transformer and run.model.transformer.mixture:
+            tracer.skew = 1.0
+            found["with_uneven_routing"] = passes(typical)
+        return found | {"peak_gib": round(tracer.peak_bytes / 2**30, 2)}
+
+
+def _inference(module: Any, rows: list[list[int]], tracer: Tracer) -> Figures:
+    module.eval()
+    timeline = tracer.restart()
+    with precision(CARD):
+        read_together(module, rows)
+    tracer.restart()
+    session = CachedSession(module.network)
+    session.feed([max(token, ~token) for token in rows[0]])
+    decoding = tracer.restart()
+    session.feed([0])
+    return {"scoring": timeline.figures(), "generated_token": decoding.figures()}
+
+
+def _typical(lengths: Sequence[int], count: int) -> list[int]:
+    """Return the indices of evenly spaced quantiles, shuffled, so that one step stands for all."""
+    order = sorted(range(len(lengths)), key=lengths.__getitem__)
+    chosen = [order[(2 * index + 1) * len(order) // (2 * count)] for index in range(count)]
+    return random.Random(0).sample(chosen, count)
+
+
+def _rows(run: RunSpec, task: Task, positions: Sequence[int]) -> list[list[int]]:
+    """Return each conversation up to its last target."""
+    batch = task.batch_at(positions)
+    x, y = (apart(batch.x), apart(batch.y)) if run.teaches_preferences else (batch.x, batch.y)
+    rows = torch.where(y >= 0, x, ~x.clamp(min=0))
+    rows[:, 0] = ~x[:, 0]
+    return [row[: int((row >= 0).nonzero().max()) + 1].tolist() for row in rows]
+
+
+@contextmanager
+def _without_weights(run: RunSpec, card: Card) -> Iterator[Tracer]:
+    dtype = torch.bfloat16 if run.model.lora else torch.float32
+
+    def unread(weights: Any, name: str) -> Tensor:
+        return torch.empty(weights._shapes[name], dtype=dtype)
+
+    replacements = {
+        "murmura.swarm.huggingface.weights.Weights.__getitem__": unread,
+        "murmura.swarm.huggingface.weights.freeze": _unquantized,
+        "murmura.swarm.huggingface.adapters.fill_uniform": lambda *_, **__: None,
+        "murmura.swarm.huggingface.cutting.check_cut": lambda folder: None,
+        "murmura.swarm.pipeline.stage.model.find_device": lambda wanted: NAME,
+    }
+    with patched(replacements | UNHASHED), tracing(card) as tracer:
+        yield tracer
+
+
+def _unquantized(tensor: Tensor, bits: int) -> Tensor:
+    """Like `freeze`, without computing the codes."""
+    if tensor.dim() < 2 or bits >= 16:
+        return freeze(tensor, bits)
+    *rows, columns = tensor.shape
+    codes = torch.empty(*rows, columns * bits // 8, dtype=torch.int8 if bits == 8 else torch.uint8)
+    return FrozenWeight(codes, tensor.new_empty(*rows, columns // BLOCK))
