@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-import itertools
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 import torch
@@ -20,7 +21,7 @@ from testkit.devices.tracer import Tracer, patched, tracing
 
 
 def fastest_trl(run: RunSpec, rows: list[list[int]], card: Card) -> Figures:
-    """Return the fastest step that fits, of 1, 2 or 4 microbatches with or without checkpointing.
+    """Return the fastest step that fits, over microbatch sizes with and without checkpointing.
 
     Rows are sorted by length, as `group_by_length` would leave them. Only this step must fit.
     """
@@ -29,7 +30,6 @@ def fastest_trl(run: RunSpec, rows: list[list[int]], card: Card) -> Figures:
         {"input_ids": [max(t, ~t) for t in row], "labels": [t if t >= 0 else IGNORED for t in row]}
         for row in sorted(rows, key=len)
     ]
-    tried: list[Figures] = []
     with tracing(card) as tracer, patched(_triton_kernels(tracer)):
         model = _on_card(trainer.model.train())
         weights = [weight for weight in model.parameters() if weight.requires_grad]
@@ -37,26 +37,36 @@ def fastest_trl(run: RunSpec, rows: list[list[int]], card: Card) -> Figures:
         for weight in weights:
             weight.grad = torch.empty_like(weight)
         optimizer.step()  # allocates its state
-        fitting: dict[int, Figures] = {}
-        for checkpoints, parts in itertools.product((False, True), (1, 2, 4)):
-            if parts in fitting:  # checkpointing would only add time
-                continue
-            if checkpoints:
-                model.activation_checkpointing_enable({"use_reentrant": False})
-            found = _step(trainer, optimizer, examples, parts, tracer)
-            tried.append({"checkpoints": checkpoints, "microbatches": parts} | found)
-            if found["peak_gib"] <= card.free_gib:
-                fitting[parts] = tried[-1]
-    keys = ("checkpoints", "microbatches", "ms", "peak_gib")
-    best = min(fitting.values(), key=lambda each: each["ms"])
-    return best | {"tried": [{key: each[key] for key in keys} for each in tried]}
+        step = partial(_step, trainer, optimizer, examples, tracer)
+        tried = [each | {"checkpoints": False} for each in _halving(step, len(rows), card)]
+        best = _fastest(tried, card)
+        model.activation_checkpointing_enable({"use_reentrant": False})
+        too_large = [each["rows_at_once"] for each in tried if each["ms"] < best["ms"]]
+        tried += [step(size) | {"checkpoints": True} for size in too_large]
+    keys = ("checkpoints", "rows_at_once", "ms", "peak_gib")
+    return _fastest(tried, card) | {"tried": [{key: each[key] for key in keys} for each in tried]}
 
 
-def _step(trainer: Any, optimizer: Any, examples: list[Any], parts: int, tracer: Tracer) -> Figures:
+def _halving(step: Callable[[int], Figures], size: int, card: Card) -> Iterator[Figures]:
+    """Yield ever smaller microbatches, until one is slower than a larger one that fits."""
+    yield (found := step(size))
+    while size > 1:
+        larger = found
+        size = -(-size // 2)
+        yield (found := step(size))
+        if larger["peak_gib"] <= card.free_gib and found["ms"] > larger["ms"]:
+            return
+
+
+def _fastest(tried: list[Figures], card: Card) -> Figures:
+    fitting = (each for each in tried if each["peak_gib"] <= card.free_gib)
+    return min(fitting, key=lambda each: each["ms"])
+
+
+def _step(trainer: Any, optimizer: Any, examples: list[Any], tracer: Tracer, size: int) -> Figures:
     optimizer.zero_grad()
     timeline = tracer.restart()
     tracer.peak_bytes = 0
-    size = -(-len(examples) // parts)
     for start in range(0, len(examples), size):
         inputs = trainer.data_collator(examples[start : start + size])
         with torch.autocast(CARD.type, torch.bfloat16):
@@ -64,7 +74,7 @@ def _step(trainer: Any, optimizer: Any, examples: list[Any], parts: int, tracer:
         loss.backward()
     nn.utils.clip_grad_norm_(optimizer.param_groups[0]["params"], 1.0, foreach=True)
     optimizer.step()
-    return dict(timeline.figures(), peak_gib=round(tracer.peak_bytes / 2**30, 2))
+    return dict(timeline.figures(), rows_at_once=size, peak_gib=round(tracer.peak_bytes / 2**30, 2))
 
 
 def _trainer(spec: HuggingFaceSpec) -> Any:

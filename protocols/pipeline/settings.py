@@ -42,6 +42,7 @@ class PipelineSpec:
         "speeds",
         "upload_mbit_s",
         "audits",
+        "packed",
     )
 
     stages: Annotated[int, Range(1, 1024)] = 3
@@ -70,6 +71,8 @@ class PipelineSpec:
     """The slowest member's upload speed, which sets the pace of copies. With 0, each node estimates its own, which errs low on a busy link."""
     audits: bool = False
     """Members recompute some microbatches of one another's stages, and undo the work of a faulty host. It needs copies."""
+    packed: bool = False
+    """The examples of a microbatch form one row, without padding and with their common beginning once. Not with rehearsal."""
 
     def link_bytes_per_s(self, limit: float | None) -> float | None:
         """Return a node's upload speed, if the run or the node's own limit states it."""
@@ -118,18 +121,25 @@ class PipelineSpec:
             raise SchemaError(
                 "pipeline.weights_sha256", "must be 64 hex digits, and needs a Hugging Face model"
             )
+        self._check_microbatches(run)
+
+    def _check_microbatches(self, run: RunSpec) -> None:
+        if self.packed and not (run.has_examples and run.objective.can_pack):
+            raise SchemaError(
+                "pipeline.packed", "needs a Hugging Face model on examples, without rehearsal"
+            )
         sequences, rest = divmod(run.training.batch, self.microbatches)
         if rest or sequences > 4096:
             raise SchemaError(
                 "training.batch",
                 f"must be a multiple of pipeline.microbatches ({self.microbatches}), up to 4096 times",
             )
-        evaluated = run.training.evaluation_samples // sequences
+        evaluated = -(-run.training.evaluation_samples // sequences)
         if run.training.evaluate_every and evaluated > MICROBATCHES_MAX:
             raise SchemaError(
                 "training.evaluation_samples", f"must fit in {MICROBATCHES_MAX:,} microbatches"
             )
-        if run.training.evaluation_samples % sequences:
+        if run.training.evaluation_samples % sequences and not self.packed:
             raise SchemaError(
                 "training.evaluation_samples",
                 f"must be a multiple of the {sequences} sequences that a microbatch has",
@@ -143,7 +153,7 @@ class Pipeline:
     stages: int
     microbatches: int
     sequences: int
-    """Per microbatch; each has `model.context` tokens."""
+    """The rows of a microbatch's tensors."""
     steps: int
     replicas_to_start: int
     activations: Activations
@@ -160,10 +170,25 @@ class Pipeline:
     rehearsal: RehearsalSpec | None = None
     audits: bool = False
     objective: Objective = field(default_factory=Objective)
+    packed_samples: int = 0
+    """The samples in a microbatch's only row; 0 if each has its own."""
+
+    @property
+    def samples(self) -> int:
+        """Per microbatch."""
+        return self.packed_samples or self.sequences
+
+    @property
+    def packed_lengths(self) -> range:
+        """Those that a packed row may have. Each conversation has a separator."""
+        parts = self.packed_samples * self.objective.staged_parts
+        return range(2 * parts, (self.model.context + 1) * parts + 1, self.objective.forward_passes)
 
     @property
     def length_max(self) -> int:
         """The most positions in a row of a microbatch."""
+        if self.packed_samples:
+            return self.packed_lengths[-1]
         return self.objective.staged_tokens_max(self.model.context)
 
 
@@ -175,19 +200,20 @@ def pipeline_of(run: RunSpec) -> Pipeline:
     optimizer = run.optimizer
     assert model is not None
     assert isinstance(optimizer, AdamWSpec)
-    sequences = training.batch // table.microbatches
+    samples = training.batch // table.microbatches
     copies = table.copies == "always" or (table.copies == "adapters" and model.lora is not None)
     return Pipeline(
         stages=table.stages,
         microbatches=table.microbatches,
-        sequences=sequences,
+        sequences=1 if table.packed else samples,
+        packed_samples=samples if table.packed else 0,
         steps=training.steps,
         replicas_to_start=1 if run.amendment else table.replicas_to_start,
         activations=table.activations,
         direct=table.direct,
         rebalance_s=table.rebalance_s,
         evaluate_every=training.evaluate_every if run.validates else 0,
-        evaluation_microbatches=training.evaluation_samples // sequences,
+        evaluation_microbatches=-(-training.evaluation_samples // samples),
         model=model,
         data=cast("SharedTextSpec", run.data),
         optimizer=optimizer,

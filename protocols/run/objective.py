@@ -22,6 +22,8 @@ class Objective:
     """The score needs exactly the model with which the run began."""
     tolerates_int4: ClassVar[bool] = True
     """Stages may exchange 4-bit activations."""
+    can_pack: ClassVar[bool] = True
+    """Stages may exchange several samples as one row."""
 
     @property
     def description(self) -> str:
@@ -57,6 +59,7 @@ class Rehearsing(Objective):
     """Some samples also carry a generic conversation, which the base model labels."""
 
     has_reference = True
+    can_pack = False
 
     rehearsal: RehearsalSpec
 

@@ -18,6 +18,8 @@ END_OF_FILE: Final = b"\0"
 """Follows each text in the training data of a byte-level model."""
 PADDING: Final = -1
 """In the inputs of a batch of examples."""
+SEPARATOR: Final = -2
+"""In its inputs, if they are packed into one row."""
 IGNORED: Final = -100
 """In its targets."""
 
@@ -57,6 +59,8 @@ class Batching:
     microbatches: int
     """Per optimizer step."""
     evaluation_samples: int
+    is_packed: bool = False
+    """A pipeline sends a microbatch's sequences as one row."""
 
     def step_positions(self, step: int) -> range:
         size = self.sequences * self.microbatches

@@ -8,7 +8,7 @@ import re
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import torch
@@ -28,9 +28,10 @@ METAL = "mps"
 _BFLOAT16_CAPABILITY: Final = 8
 """Older GPUs only emulate bfloat16, which is slower than float32."""
 _FLOAT16_CAPABILITY: Final = 7
+_GROUPED_CAPABILITIES: Final = (9, 10)
 _NO_TENSOR_CORES: Final = re.compile(r"GTX 16|\bMX\d|\bT\d{3}")
 """The smaller Turing chips, such as the GTX 1660, MX450 and T1000."""
-_ERROR_MAX: Final = 0.05
+ERROR_MAX: Final = 0.05
 """Relative to the CPU's result. Rounding to bfloat16 causes about a tenth of this."""
 _LAUNCH_S: Final = 0.002
 """Per layer: about 200 kernels in both directions, at an assumed 10 microseconds each."""
@@ -47,6 +48,10 @@ class Choice:
     """One of them only lacked free memory."""
     full: str | None = None
     """The first of those."""
+    verdicts: dict[tuple[str, torch.device], bool] = field(default_factory=dict)
+    """Whether a GPU computes an optional operation correctly."""
+    earlier_peaks: dict[torch.device, int] = field(default_factory=dict)
+    """What `PeakMeter` has made torch forget."""
 
 
 choice = Choice()
@@ -131,17 +136,24 @@ def check_device(device: str) -> float:
     try:
         if not _is_metal(device):
             _backend().set_device(device)
+            # An H100 prefers it, but it builds a plan for each new shape, and ours keep changing.
+            torch.backends.cuda.enable_cudnn_sdp(False)
         actual = _trial(torch.device(device))
     except RuntimeError as failure:
         if is_device_full(failure):
             choice.was_full = True
             choice.full = choice.full or device
         raise _unusable(device, failure) from failure
-    errors = [(a - e).norm() / e.norm() for a, e in zip(actual, expected, strict=True)]
-    error = float(torch.stack(errors).max())
-    if not error <= _ERROR_MAX:  # also NaN
+    error = relative_error(actual, expected)
+    if not error <= ERROR_MAX:  # also NaN
         raise DeviceError(f"{device} computes wrong results: {error:.0%} off the CPU's")
     return error
+
+
+def relative_error(actual: Iterable[Tensor], expected: Iterable[Tensor]) -> float:
+    """Return the largest error among these tensors, or NaN."""
+    errors = [(a - e).norm() / e.norm() for a, e in zip(actual, expected, strict=True)]
+    return float(torch.stack(errors).max())
 
 
 def usable_bytes(device: str) -> int:
@@ -221,7 +233,28 @@ def peak_bytes(device: str) -> int:
     """Return the most memory that this process's tensors have taken on a GPU; 0 for the CPU."""
     if _is_metal(device):  # it records no peak, but keeps freed memory
         return int(_metal().driver_allocated_memory())
-    return 0 if device == "cpu" else int(_backend().max_memory_allocated(device))
+    if device == "cpu":
+        return 0
+    earlier = choice.earlier_peaks.get(torch.device(device), 0)
+    return max(earlier, int(_backend().max_memory_allocated(device)))
+
+
+def has_own_memory(device: torch.device) -> bool:
+    """Tell whether it is a GPU that does not share the host's memory. Only those record a peak."""
+    return device.type == ACCELERATOR and not _is_metal(device)
+
+
+class PeakMeter:
+    """Measures how far the use of a GPU's own memory rises from now on. It does not wait."""
+
+    def __init__(self, device: torch.device) -> None:
+        self._device = device
+        choice.earlier_peaks[device] = peak_bytes(str(device))
+        _backend().reset_peak_memory_stats(device)
+        self._before = _backend().memory_allocated(device)
+
+    def growth_bytes(self) -> int:
+        return int(_backend().max_memory_allocated(self._device) - self._before)
 
 
 def release_cache(device: str | torch.device) -> None:
@@ -276,6 +309,23 @@ def precision(device: torch.device) -> AbstractContextManager[object]:
     if _generation(device) >= _BFLOAT16_CAPABILITY:
         return torch.autocast(device.type, torch.bfloat16)
     return nullcontext()
+
+
+def autocast_dtype(device: torch.device) -> torch.dtype | None:
+    """Return the type of this thread's matrix products, if it uses mixed precision."""
+    return torch.get_autocast_dtype(device.type) if torch.is_autocast_enabled(device.type) else None
+
+
+def tensor_core_dtype(device: torch.device) -> torch.dtype | None:
+    """Return the 16-bit type in which a GPU trains, if it has hardware for one."""
+    if _generation(device) >= _BFLOAT16_CAPABILITY:
+        return torch.bfloat16
+    return torch.float16 if needs_float16(device) else None
+
+
+def has_grouped_product(device: torch.device) -> bool:
+    """On all but these data-centre GPUs, torch's grouped product is a loop that follows a wait."""
+    return _generation(device) in _GROUPED_CAPABILITIES
 
 
 def needs_float16(device: torch.device) -> bool:

@@ -21,6 +21,7 @@ from torch import Tensor, nn
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.run import OptimizerSpec
 from murmura.swarm.hosting import spool
+from murmura.swarm.hosting.device import free_bytes
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.finite import largest, largest_of, require_finite
 from murmura.swarm.hosting.flat import FlatLayout, zeros_like
@@ -97,6 +98,15 @@ class HostedModule:
         if self._gradient is None:
             self._gradient = zeros_like(self._computed)
         return self._gradient
+
+    @property
+    def unallocated_bytes(self) -> int:
+        """What the accumulator will take of the device's free memory."""
+        return self.flat.nbytes if self._gradient is None else 0
+
+    def free_bytes(self) -> int:
+        """Return the device's free memory beside the accumulator."""
+        return max(0, free_bytes(self.device) - self.unallocated_bytes)
 
     def reset_gradient(self) -> None:
         """Discard the accumulated gradient. A large accumulator is freed until it is needed again."""

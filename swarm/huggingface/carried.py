@@ -4,8 +4,8 @@ Each stage computes a sequence with its tuned and its initial weights, and passe
 Nothing is stored, so any replica can repeat any call.
 
 The loss compares two similar predictions, which would amplify rounding. So that honest replicas
-agree, both are computed in float32 on every device, and the reference's activations travel as an
-offset from the tuned ones, which makes a codec's error common to both.
+agree, neither uses bfloat16: a GPU rounds only its large products, to float16. The reference's
+activations travel as an offset from the tuned ones, which makes a codec's error common to both.
 """
 
 from __future__ import annotations
@@ -28,12 +28,17 @@ class CarriedReference:
         self._module = module
         self._untuned = Untuned(module)
 
-    def forward(self, x: Tensor, offset: Tensor) -> tuple[Tensor, Tensor]:
+    def forward(
+        self,
+        x: Tensor,
+        offset: Tensor,
+        compute: Callable[[nn.Module, Tensor], Tensor] = nn.Module.__call__,
+    ) -> tuple[Tensor, Tensor]:
         """Return the next stage's activations and offset."""
         with in_float32(self._module):
             with self._untuned.model() as reference:
-                before = reference(_reference_input(x, offset))
-            after = self._module(x)
+                before = compute(reference, _reference_input(x, offset))
+            after = compute(self._module, x)
         return after, before - after.detach()
 
     def compare(

@@ -12,14 +12,16 @@ from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.sequences import PADDING
-from murmura.swarm.hosting.device import device_of, send
+from murmura.swarm.hosting.device import autocast_dtype, device_of, send
 from murmura.swarm.huggingface.drawn import redraw
 from murmura.swarm.huggingface.experts import route_experts
 from murmura.swarm.huggingface.frozen import FrozenWeight, keep_widened
 from murmura.swarm.huggingface.fused import fuse_adapters
+from murmura.swarm.huggingface.gpu_layers import adapt_layers
 from murmura.swarm.huggingface.loss import row_sums, token_losses
 from murmura.swarm.huggingface.meta import meta_parameters
 from murmura.swarm.huggingface.mixture import Balance, with_loss
+from murmura.swarm.huggingface.packing import can_pack
 from murmura.swarm.huggingface.recomputation import recomputing
 from murmura.swarm.huggingface.stored import StoredTensors
 from murmura.swarm.huggingface.weight_cache import WeightCache
@@ -82,6 +84,13 @@ class CausalLm(StageModule):
         if hasattr(self.network, "peft_config"):
             fuse_adapters(self.network)
 
+    def adapt_to_gpu(self, may_round: Callable[[], bool]) -> None:
+        if device_of(self).type != "cpu":
+            adapt_layers(self.network, may_round)
+
+    def packs_rows(self, length: int) -> bool:
+        return self.balance is None and can_pack(self.network.config, length)
+
     def use_spare_memory(self, spare_bytes: int) -> None:
         if 0 < self.widened_bytes <= _WIDENED_SHARE * spare_bytes and device_of(self).type == "cpu":
             keep_widened(self.network)
@@ -94,22 +103,26 @@ class CausalLm(StageModule):
         is_frozen = any(isinstance(weight, FrozenWeight) for weight in self.parameters())
         if is_frozen or device_of(self).type == "cpu":
             return []
-        return [m for m in self.modules() if type(m).__name__.endswith(("MLP", "RMSNorm"))]
+        parts = (m for m in self.modules() if type(m).__name__.endswith(("MLP", "RMSNorm")))
+        return [part for part in parts if "forward" not in vars(part)]  # those are fused already
 
     def savings(self, tokens: int) -> Savings:
         """Choose how a microbatch stays within the budget."""
         if self.activations is None or self.activation_budget is None:
             return Savings()
-        on_cpu = device_of(self).type == "cpu"
-        return self.activations.savings(tokens, self.activation_budget, on_cpu=on_cpu)
+        device = device_of(self)
+        on_cpu = device.type == "cpu"
+        is_mixed = not on_cpu and autocast_dtype(device) is not None
+        activations = self.activations.in_mixed_precision() if is_mixed else self.activations
+        return activations.savings(tokens, self.activation_budget, on_cpu=on_cpu)
 
     def forward(self, x: Tensor) -> Tensor:
         """Map tokens or activations (B, T, width) to activations or logits."""
         with recomputing(self.network, self.savings(x.size(0) * x.size(1)).recomputed_layers):
             if self.cut.is_last:
-                return cast("Tensor", self.network(**self._inputs(x), use_cache=False).logits)
+                return cast("Tensor", self.network(**self.inputs(x), use_cache=False).logits)
             base = getattr(self.network, str(self.network.base_model_prefix))
-            output = base(**self._inputs(x), **self.options())
+            output = base(**self.inputs(x), **self.options())
         if self.balance is None or not torch.is_grad_enabled():
             return cast("Tensor", output.last_hidden_state)
         loss = self.sequence_weight * self._balance_losses(output, x).sum()
@@ -121,9 +134,13 @@ class CausalLm(StageModule):
         For conversations (`swarm.data.sequences`), their mean is that over the step's answer tokens.
         """
         predicts = targets >= 0
-        losses, output = token_losses(self, predicts, targets[predicts].long(), **self._inputs(x))
+        losses, output = token_losses(self, predicts, targets[predicts].long(), **self.inputs(x))
         rows = row_sums(losses, predicts) / targets.size(1) * _share_of_answers(targets)
         return self.with_balance(rows, output, x)
+
+    def inputs(self, x: Tensor) -> dict[str, Any]:
+        """Return tokens or activations as the network's argument."""
+        return {"input_ids": _tokens(x)} if self.cut.is_first else {"inputs_embeds": x}
 
     def options(self) -> dict[str, bool]:
         """Return the network's arguments for training and validation."""
@@ -143,9 +160,6 @@ class CausalLm(StageModule):
         assert self.balance is not None
         counted = x != PADDING if self.cut.is_first else torch.ones(x.shape[:2], dtype=torch.bool)
         return self.balance.losses(output.router_logits, send(counted, device_of(self)))
-
-    def _inputs(self, x: Tensor) -> dict[str, Any]:
-        return {"input_ids": _tokens(x)} if self.cut.is_first else {"inputs_embeds": x}
 
 
 def _tokens(x: Tensor) -> Tensor:

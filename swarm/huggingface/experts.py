@@ -9,16 +9,20 @@ Shapes: T tokens, k experts per token, R = T * k rows, E experts, C width.
 from __future__ import annotations
 
 import functools
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-import torch
 from torch import Tensor, nn
 from torch.utils.checkpoint import checkpoint
 
-from murmura.swarm.huggingface.grouped import grouped_product
+from murmura.swarm.hosting.device import autocast_dtype, has_grouped_product
+from murmura.swarm.huggingface.expert_batches import ExpertBatches
+from murmura.swarm.huggingface.frozen import FrozenWeight
+from murmura.swarm.huggingface.grouped import SortedRows
 
 _IMPLEMENTATION: Final = "murmura"
+_BATCHED: Final = "murmura_may_round"
+"""The attribute of experts that are multiplied in batches."""
 
 
 class _Adapter(NamedTuple):
@@ -37,6 +41,15 @@ def route_experts(network: nn.Module) -> None:
     modules: list[Any] = list(network.modules())
     for experts in filter(_is_replaceable, modules):
         experts.config._experts_implementation = _IMPLEMENTATION
+
+
+def batch_experts(network: nn.Module, may_round: Callable[[], bool]) -> None:
+    """Use `ExpertBatches` on a GPU, unless torch has a kernel for these weights there."""
+    modules: list[Any] = list(network.modules())
+    for experts in filter(_is_replaceable, modules):
+        weights = experts.down_proj
+        if isinstance(weights, FrozenWeight) or not has_grouped_product(weights.device):
+            setattr(experts, _BATCHED, may_round)
 
 
 def separate_adapters(network: nn.Module) -> None:
@@ -75,38 +88,40 @@ def _forward(
     adapters: Mapping[str, _Adapter] | None = None,
 ) -> Tensor:
     """Return the weighted sum (T, C) of the outputs of each token's experts (T, k)."""
-    chosen, order = top_k_index.flatten().sort()
-    every = torch.arange(experts.num_experts, device=chosen.device)
-    ends = torch.searchsorted(chosen, every, right=True, out_int32=True)
-    dtype = _product_dtype(experts.down_proj)
+    groups = _grouped(experts, top_k_index)
+    # Autocast does not cover these products.
+    dtype = autocast_dtype(hidden_states.device) or experts.down_proj.dtype
 
     def project(name: str, x: Tensor) -> Tensor:
         x = x.to(dtype)
         weights = getattr(experts, name)
-        y = grouped_product(x, weights if experts.is_transposed else weights.mT, ends)
+        y = groups.product(x, weights if experts.is_transposed else weights.mT)
         if adapters and name in adapters:
             left, right, scale = adapters[name]
             first, second = (left, right) if experts.is_transposed else (right.mT, left.mT)
-            y += grouped_product(scale * grouped_product(x, first, ends), second, ends)
+            y += groups.product(scale * groups.product(x, first), second)
         if experts.has_bias:
-            y += getattr(experts, f"{name}_bias")[chosen]
+            y += getattr(experts, f"{name}_bias")[groups.experts]
         return y
 
-    rows = hidden_states[order // top_k_index.size(1)]  # (R, C), sorted by expert
+    rows = hidden_states[groups.tokens]
     if experts.has_gate:
         rows = experts._apply_gate(project("gate_up_proj", rows))
     else:
         rows = experts.act_fn(project("up_proj", rows))
     rows = project("down_proj", rows)
     if experts.has_post_expert_norm:
-        rows = experts._apply_post_expert_norm(rows, chosen)
+        rows = experts._apply_post_expert_norm(rows, groups.experts)
     # Adding the rows by index would depend on the order of a GPU's threads.
-    rows = rows.new_empty(rows.shape).index_copy_(0, order, rows)
+    rows = groups.unsorted(rows)  # (R, C)
     weighted = rows.view(*top_k_index.shape, rows.size(1)) * top_k_weights[..., None]
     return weighted.sum(dim=1).to(hidden_states.dtype)
 
 
-def _product_dtype(weights: Tensor) -> torch.dtype:
-    """Autocast does not cover grouped products."""
-    kind = weights.device.type
-    return torch.get_autocast_dtype(kind) if torch.is_autocast_enabled(kind) else weights.dtype
+def _grouped(experts: Any, chosen: Tensor) -> SortedRows | ExpertBatches:
+    rows = SortedRows(chosen, experts.num_experts)
+    may_round = getattr(experts, _BATCHED, None)
+    if may_round is None or not len(chosen):
+        return rows
+    elements = experts.down_proj.shape[1:].numel() * (1 + experts.has_gate)
+    return ExpertBatches(rows, elements, scales_rows=may_round())

@@ -14,13 +14,17 @@ import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
+from murmura.swarm.hosting.finite import largest
 from murmura.swarm.hosting.progress import advance
 from murmura.swarm.huggingface.quantization import BLOCK, dequantize, quantize_matrix
+from murmura.swarm.models.footprint import GPU_WIDENED_ELEMENTS
 
 aten: Final = torch.ops.aten
 _CPU_ELEMENTS: Final = 1 << 20
 """Widened at once: few enough to stay in the cache."""
-_DEVICE_ELEMENTS: Final = 1 << 25
+_FLOAT16_MAX: Final = torch.finfo(torch.float16).max
+_FLOAT16_PEAK_MIN: Final = 2.0**-5
+"""With such a largest value, float16 changes no bfloat16 value by more than a millionth of it."""
 
 
 def freeze(tensor: Tensor, bits: int) -> Tensor:
@@ -36,6 +40,13 @@ def freeze(tensor: Tensor, bits: int) -> Tensor:
 def widened(weight: Tensor) -> Tensor:
     """Return what `freeze` has stored as an ordinary tensor."""
     return weight.widened() if isinstance(weight, FrozenWeight) else weight
+
+
+def operand(weight: Tensor, dtype: torch.dtype) -> Tensor:
+    """Return a weight for a product in this type: without its wrapper, if it is stored in it."""
+    if isinstance(weight, FrozenWeight) and weight.stored.dtype == dtype and not weight.transposed:
+        return weight.stored
+    return weight
 
 
 def keep_widened(module: nn.Module) -> None:
@@ -119,9 +130,18 @@ class FrozenWeight(Tensor):
         args, kwargs = tree_map_only(cls, cls.widened, (args, kwargs))
         return op(*args, **kwargs)
 
-    def widened(self) -> Tensor:
-        """Return the values as an ordinary tensor."""
-        values = self._rows(slice(None))
+    def prepare_for(self, dtype: torch.dtype) -> None:
+        """Store 16-bit values so that `operand` returns them, unless they would lose precision."""
+        if self.scales is not None:
+            return
+        if dtype == torch.float16 and _FLOAT16_PEAK_MIN <= largest(self.stored) <= _FLOAT16_MAX:
+            self.stored = self.stored.half()
+        # As a parameter, it is not mistaken for an activation that a backward pass needs.
+        self.stored = nn.Parameter(self.stored, requires_grad=False)
+
+    def widened(self, matrices: Tensor | None = None) -> Tensor:
+        """Return the values as an ordinary tensor: all, or these matrices of a stack."""
+        values = self._rows(slice(None) if matrices is None else matrices)
         return values.mT if self.transposed else values
 
     def matrices(self, indices: list[int]) -> Iterator[Tensor]:
@@ -132,12 +152,11 @@ class FrozenWeight(Tensor):
             return
         for group in torch.split(torch.tensor(indices, dtype=torch.long).to(self.device), count):
             advance()
-            values = self._rows(group)
-            yield from values.mT if self.transposed else values
+            yield from self.widened(group)
 
     @property
     def _elements_at_once(self) -> int:
-        return _CPU_ELEMENTS if self.is_cpu else _DEVICE_ELEMENTS
+        return _CPU_ELEMENTS if self.is_cpu else GPU_WIDENED_ELEMENTS
 
     def _rows(self, index: slice | Tensor) -> Tensor:
         if self.scales is None:

@@ -8,6 +8,8 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from murmura.swarm.hosting.device import autocast_dtype
+
 
 def fuse_adapters(network: nn.Module) -> None:
     """Make linear layers add their adapter's product in place. They have no dropout and no variant."""
@@ -22,7 +24,7 @@ def _adapted(layer: Any, x: Tensor) -> Tensor:
     if layer.disable_adapters or layer.merged:
         return type(layer).forward(layer, x)  # type: ignore[no-any-return]
     (name,) = layer.active_adapters
-    rows = x.reshape(-1, x.size(-1))
+    rows = x.reshape(-1, x.size(-1)).to(autocast_dtype(x.device) or x.dtype)
     y: Tensor = layer.base_layer(rows)
     narrow = layer.lora_A[name](rows) * layer.scaling[name]
     if y._base is not None:  # modifying a view would make the backward pass copy it

@@ -12,7 +12,26 @@ from torch import Tensor
 from murmura.swarm.huggingface.frozen import FrozenWeight
 
 _ALIGNMENT_BYTES: Final = 16
-"""Of each row of the operands of torch's grouped product."""
+"""Of the address and of each row of the operands of torch's grouped product."""
+
+
+class SortedRows:
+    """A row for each of the experts (T, k) that tokens have chosen, sorted by expert."""
+
+    def __init__(self, chosen: Tensor, expert_count: int) -> None:
+        self.token_count = len(chosen)
+        self.experts, self._order = chosen.flatten().sort()
+        self.tokens = self._order // chosen.size(1)
+        every = torch.arange(expert_count, device=chosen.device)
+        self.ends = torch.searchsorted(self.experts, every, right=True, out_int32=True)
+
+    def product(self, rows: Tensor, stack: Tensor) -> Tensor:
+        """Multiply each row by its expert's matrix of a stack (experts, inputs, outputs)."""
+        return grouped_product(rows, stack, self.ends)
+
+    def unsorted(self, rows: Tensor) -> Tensor:
+        """Return the rows (T * k, ...) in the order of the tokens' choices."""
+        return rows.new_empty(rows.shape).index_copy_(0, self._order, rows)
 
 
 def grouped_product(rows: Tensor, stack: Tensor, ends: Tensor) -> Tensor:
@@ -38,6 +57,8 @@ def grouped_product(rows: Tensor, stack: Tensor, ends: Tensor) -> Tensor:
         return grouped_product(rows, stack, ends)[:, :outputs]
     if not stack.mT.is_contiguous():
         stack = stack.contiguous()
+    if not stack.is_cpu and stack.storage_offset() % multiple:  # a view of the flat parameters
+        stack = stack.clone()
     return cast("Tensor", _grouped_mm(rows.contiguous(), stack, ends))
 
 

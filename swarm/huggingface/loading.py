@@ -7,13 +7,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from torch import Tensor
+import torch
+from torch import Tensor, nn
 
-from murmura.swarm.hosting.device import find_device, free_bytes
+from murmura.swarm.hosting.device import device_of, find_device, free_bytes, tensor_core_dtype
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.huggingface.attention import bound_attention
 from murmura.swarm.huggingface.causal_lm import CausalLm, build_whole, outline, stored_config
-from murmura.swarm.huggingface.frozen import widened
+from murmura.swarm.huggingface.frozen import FrozenWeight, freeze, widened
+from murmura.swarm.huggingface.gpu_layers import base_layers
 from murmura.swarm.huggingface.weights import bits_of
 from murmura.swarm.model_files.folder import weight_files
 from murmura.swarm.models.footprint import FROZEN_BITS
@@ -63,6 +65,20 @@ def load_whole(
     module = build_whole(folder, seed=0, tied=tied, files=files, frozen_bits=bits, place=place)
     bound_attention(module.network)
     return module.to(device).eval()
+
+
+def prepare_inference(module: CausalLm) -> CausalLm:
+    """Adapt a loaded model to its GPU, if it has one. Its adapters must be merged or added already."""
+    device = device_of(module)
+    if device.type == "cpu":
+        return module
+    if tensor_core_dtype(device) == torch.bfloat16:
+        for layer in base_layers(module.network):
+            if not isinstance(layer.weight, FrozenWeight):  # autocast would round it for each token
+                layer.weight = nn.Parameter(freeze(layer.weight.detach(), 16), requires_grad=False)
+    module.fuse()
+    module.adapt_to_gpu(lambda: True)
+    return module
 
 
 def _find_room(network: Any, bits: int, target: Target) -> tuple[str, int]:

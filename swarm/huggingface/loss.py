@@ -14,7 +14,7 @@ from murmura.swarm.data.sequences import IGNORED, PADDING
 from murmura.swarm.hosting.device import device_of, send
 from murmura.swarm.huggingface import fused
 from murmura.swarm.huggingface.mixture import configured_balance
-from murmura.swarm.huggingface.packing import Pack, can_pack, packed_attention
+from murmura.swarm.huggingface.packing import Pack, packed_attention
 from murmura.swarm.huggingface.recomputation import (
     Criterion,
     chunked_cross_entropy,
@@ -121,7 +121,7 @@ def _forward(module: Any, x: Tensor, predicts: Tensor, objective: Objective) -> 
     device = device_of(module)
     tokens = x.long().clamp(min=0)
     config = module.network.config
-    if module.balance is not None or not can_pack(config, x.size(1)):
+    if not module.packs_rows(x.size(1)):
         tokens = send(tokens, device)
         mask = send((x != PADDING).long(), device)
         return token_losses(module, predicts, *objective, input_ids=tokens, attention_mask=mask)

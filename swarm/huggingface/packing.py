@@ -7,7 +7,7 @@ than the padding. The result equals that of the padded batch.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
@@ -22,17 +22,19 @@ PACKED_TYPES: Final = frozenset(
     ("gemma", "gemma3_text", "gpt2", "llama", "mistral", "mixtral", "qwen2", "qwen3")
 )
 """Architectures that are tested to mix tokens in plain causal attention only."""
+STAGED_TYPES: Final = PACKED_TYPES | {"granite", "granitemoe", "olmoe", "qwen3_moe", "smollm3"}
+"""Those that are tested as the stages of a pipeline."""
 _FIXED_ROPE: Final = ("default", "linear", "llama3", "yarn")
 """Other kinds of rotary embedding depend on the length of the batch."""
 
 
-def can_pack(config: Any, length: int) -> bool:
+def can_pack(config: Any, length: int, types: Container[str] = PACKED_TYPES) -> bool:
     """Tell whether rows of this length may be packed for this model."""
     rope = getattr(config, "rope_parameters", None) or {}
     ropes = [rope, *(value for value in rope.values() if isinstance(value, dict))]
     return (
-        config.model_type in PACKED_TYPES
-        and config._attn_implementation in ("sdpa", SDPA)
+        config.model_type in types
+        and config._attn_implementation in ("sdpa", SDPA, None)  # None before a model is built
         and length <= (getattr(config, "sliding_window", None) or length)
         and all(item.get("rope_type", "default") in _FIXED_ROPE for item in ropes)
         and not getattr(config, "output_router_logits", False)

@@ -23,7 +23,7 @@ from murmura.swarm.huggingface.language_model import (
     renderer_of,
     sampling_of,
 )
-from murmura.swarm.huggingface.loading import Target, load_whole
+from murmura.swarm.huggingface.loading import Target, load_whole, prepare_inference
 from murmura.swarm.huggingface.network import CausalLm, build_whole
 from murmura.swarm.huggingface.stopping import answer_ends
 from murmura.swarm.inference.completion import continue_text
@@ -150,6 +150,7 @@ def open_folder(
         )
     else:
         module = _load(base, target, bits)
+    prepare_inference(module)
     model = writer_of(
         module.eval(), base, chat=chat or turns, adapters=None if base == folder else folder
     )

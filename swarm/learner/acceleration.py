@@ -1,4 +1,4 @@
-"""Applies a node's `Speedups` to the passes that compute gradients. Evaluations stay as they are."""
+"""Applies a node's `Speedups` to a whole model's passes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,13 @@ import torch
 from torch import nn
 
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.device import cpu_has_bfloat16, free_bytes, needs_float16, precision
+from murmura.swarm.hosting.device import (
+    cpu_has_bfloat16,
+    free_bytes,
+    needs_float16,
+    precision,
+    tensor_core_dtype,
+)
 from murmura.swarm.hosting.device_names import MPS
 from murmura.swarm.hosting.errors import StepInterruptedError
 from murmura.swarm.hosting.memory import is_device_full
@@ -72,6 +78,7 @@ class Acceleration:
         if isinstance(module, StageModule):
             if wanted.fused:
                 module.fuse()
+                module.adapt_to_gpu(self._evaluates_in_float16)
                 if not self._cpu_bfloat16:
                     module.use_spare_memory(spare_bytes or 0)
             # torch's compiler for Apple GPUs is a prototype.
@@ -84,6 +91,12 @@ class Acceleration:
     def is_compiled(self) -> bool:
         return bool(self._compiled)
 
+    @property
+    def is_mixed(self) -> bool:
+        """Whether a GPU trains with 16-bit activations."""
+        has_type = self.float16 is not None or tensor_core_dtype(self._device) == torch.bfloat16
+        return has_type and not self._is_exact
+
     def precision(self) -> AbstractContextManager[object]:
         """Return the context for a forward pass."""
         if self._is_exact:
@@ -93,6 +106,10 @@ class Acceleration:
         if self._cpu_bfloat16 and torch.is_grad_enabled():
             return torch.autocast("cpu", torch.bfloat16)
         return precision(self._device)
+
+    def _evaluates_in_float16(self) -> bool:
+        is_suitable = self.float16 is not None and not self.float16.problem
+        return is_suitable and not self._is_exact and not torch.is_grad_enabled()
 
     @contextmanager
     def without_autocast(self) -> Iterator[None]:

@@ -52,6 +52,8 @@ class ExampleBatch(Batch):
 
     tokens_max: int
     """Per microbatch, including padding."""
+    padding_weight: float = 1.0
+    """What a position of padding counts, relative to a token."""
 
     def costs(self) -> list[int]:
         lengths: list[int] = (self.x != PADDING).sum(dim=1).tolist()
@@ -62,7 +64,8 @@ class ExampleBatch(Batch):
         start = 0
         while start < len(order):
             length = int(lengths[start])
-            rows = order[start : start + max(1, self.tokens_max // length)][:size]
+            totals = (lengths[start:] + self.padding_weight * (length - lengths[start:])).cumsum(0)
+            rows = order[start : start + max(1, int((totals <= self.tokens_max).sum()))][:size]
             yield HostBatch(self.x[rows, :length], self.y[rows, :length])
             start += len(rows)
 

@@ -77,8 +77,10 @@ class Learner:
         self._writing = Turns()
         optimizer = NoOptimizer if run.is_zeroth_order else run.optimizer
         self.hosted = HostedModule(task.build(seed), optimizer, device=device)
-        microbatches = Microbatches(run, self.hosted, task.at_once, spare_bytes)
         acceleration = Acceleration(run, self.hosted, speedups, spare_bytes)
+        microbatches = Microbatches(
+            run, self.hosted, task.at_once, spare_bytes, is_mixed=acceleration.is_mixed
+        )
         self.passes = Passes(self.hosted, microbatches, task.loss, acceleration)
         self.workers = workers
         self.has_samples: Callable[[Sequence[int]], bool] = lambda positions: True

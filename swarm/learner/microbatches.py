@@ -1,19 +1,22 @@
-"""Fit a learner's batches in memory: by estimate at first, then by retrying with less."""
+"""Fit a learner's batches in memory: by estimate and measurement, or by retrying with less."""
 
 from __future__ import annotations
 
 import logging
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final, TypeVar
 
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.device import free_bytes, release_cache
+from murmura.swarm.data.sequences import PADDING
+from murmura.swarm.hosting.device import PeakMeter, has_own_memory, release_cache
 from murmura.swarm.hosting.memory import Shortage, is_device_full
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.progress import advance, check_interrupt
 from murmura.swarm.learner.batch import Batch, ExampleBatch
+from murmura.swarm.learner.gpu_budget import GpuBudget
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.footprint import microbatch_tokens
 
@@ -23,6 +26,8 @@ Result = TypeVar("Result")
 
 _WAITS_S: Final = (0.0, 0.5, 1.0, 2.0)
 """Before further attempts with the least memory. Longer waits would hold up the other members."""
+_ATTENTION_SHARE: Final = 0.2
+"""Of a token's activations. Only attention sees the padding of packed rows."""
 
 
 class Microbatches:
@@ -33,10 +38,17 @@ class Microbatches:
     Args:
       samples_max: the task's own limit, which applies when the free memory is unknown.
       spare_bytes: host memory for activations.
+      is_mixed: a GPU trains in mixed precision.
     """
 
     def __init__(
-        self, run: RunSpec, hosted: HostedModule, samples_max: int | None, spare_bytes: int | None
+        self,
+        run: RunSpec,
+        hosted: HostedModule,
+        samples_max: int | None,
+        spare_bytes: int | None,
+        *,
+        is_mixed: bool = False,
     ) -> None:
         self._hosted = hosted
         self._model = run.model.transformer
@@ -45,6 +57,10 @@ class Microbatches:
         self._samples_max: int | None = None
         self._tokens_max: int | None = None
         self._last_samples = 1
+        self._largest_tokens = 0
+        self._gpu = None
+        if self._model and has_own_memory(hosted.device):
+            self._gpu = GpuBudget(self._model, is_mixed=is_mixed)
         self._shortage = Shortage()
         self.activation_budget = spare_bytes
         self._plan()
@@ -55,13 +71,30 @@ class Microbatches:
 
     def split(self, batch: Batch) -> Iterator[Batch]:
         size = self._samples_max
+        padding_weight = self._padding_weight(batch)
         if self._tokens_max is not None and isinstance(batch, ExampleBatch):
-            batch = replace(batch, tokens_max=self._tokens_max)
+            batch = replace(batch, tokens_max=self._tokens_max, padding_weight=padding_weight)
         elif self._tokens_max is not None:
             size = size or max(1, self._tokens_max // batch.x.size(1))
         for part in batch.parts(size):
             self._last_samples = len(part.x)
+            if self._gpu is not None:
+                saved = (1 - padding_weight) * int((part.x == PADDING).sum())
+                self._largest_tokens = max(self._largest_tokens, int(part.x.numel() - saved))
             yield part
+
+    @contextmanager
+    def measuring(self) -> Iterator[None]:
+        """Adjust the size to a GPU's peak in this block, which computes a batch's gradient."""
+        if self._gpu is None or self._shortage.is_limiting:
+            yield
+            return
+        self._largest_tokens = 0
+        accumulator_bytes = self._hosted.unallocated_bytes
+        meter = PeakMeter(self._hosted.device)
+        yield
+        self._gpu.observe(self._largest_tokens, meter.growth_bytes() - accumulator_bytes)
+        self._follow(self._gpu)
 
     def retrying(self, work: Callable[[], Result]) -> Result:
         """Call `work`, which uses `split`, until it fits. Raises the device's error if it never does."""
@@ -85,15 +118,29 @@ class Microbatches:
 
     def _plan(self) -> None:
         hosted = self._hosted
+        if self._gpu is not None:
+            self._gpu.free_bytes = hosted.free_bytes()
+            self._samples_max = None
+            self._follow(self._gpu)
+            return
         on_cpu = hosted.device.type == "cpu"
-        budget = self._spare_bytes
-        if not on_cpu:  # half of what the gradient leaves, because memory fragments
-            budget = max(0, free_bytes(hosted.device) - hosted.flat.nbytes) // 2
+        budget = self._spare_bytes if on_cpu else hosted.free_bytes() // 2
         self._set_budget(budget)
         self._samples_max = self._task_samples_max
         if budget is not None and self._model:
             self._samples_max = None
             self._tokens_max = microbatch_tokens(self._model, budget, on_cpu=on_cpu)
+
+    def _follow(self, gpu: GpuBudget) -> None:
+        self._set_budget(gpu.budget)
+        self._tokens_max = gpu.tokens_max
+
+    def _padding_weight(self, batch: Batch) -> float:
+        module = self._hosted.module
+        may_pack = self._gpu is not None and isinstance(batch, ExampleBatch)
+        if may_pack and isinstance(module, StageModule) and module.packs_rows(batch.x.size(1)):
+            return _ATTENTION_SHARE
+        return 1.0
 
     def _set_budget(self, budget: int | None) -> None:
         self.activation_budget = budget

@@ -62,7 +62,11 @@ class Passes:
             return 0.0
         if not gradient:
             return self.microbatches.retrying(lambda: self._evaluate(share, samples))
-        plain = functools.partial(self._differentiate, share, samples)
+
+        def plain() -> float:
+            with self.microbatches.measuring():
+                return self._differentiate(share, samples)
+
         passes = functools.partial(self.acceleration.differentiate, plain)
         if (float16 := self.acceleration.float16) is not None:
             trial = functools.partial(self._differentiate, share.take([0]), samples)

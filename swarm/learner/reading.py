@@ -10,12 +10,14 @@ from torch import Tensor, nn
 
 from murmura.swarm.answers.subject import Reading
 from murmura.swarm.data.corpus.samplers import collate, count_targets
+from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface.loss import map_logits
 from murmura.swarm.huggingface.recomputation import cross_entropy
 from murmura.swarm.inference.model import Processor
 from murmura.swarm.learner.batch import tensors_of
 
 _BATCH_TOKENS: Final = 512
+_GPU_BATCH_TOKENS: Final = 4096
 
 
 @torch.no_grad()
@@ -23,9 +25,19 @@ def read_together(
     module: nn.Module, rows: Sequence[list[int]], processors: Sequence[Processor] = ()
 ) -> list[Reading]:
     """Read rows in batches, each of which computes their common prefix once."""
-    size = max(1, _BATCH_TOKENS // max(map(len, rows), default=1))
+    size = max(1, _batch_tokens(module) // max(map(len, rows), default=1))
     batches = (rows[start : start + size] for start in range(0, len(rows), size))
     return [reading for batch in batches for reading in _read(module, batch, processors)]
+
+
+def _batch_tokens(module: nn.Module) -> int:
+    """A GPU's batch is larger if it could even be trained within the model's budget."""
+    activations = getattr(module, "activations", None)
+    budget = getattr(module, "activation_budget", None)
+    if not (activations and budget) or device_of(module).type == "cpu":
+        return _BATCH_TOKENS
+    fitting: int = activations.in_mixed_precision().tokens_within(budget)
+    return max(_BATCH_TOKENS, min(fitting, _GPU_BATCH_TOKENS))
 
 
 def _read(

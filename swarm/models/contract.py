@@ -30,6 +30,17 @@ class StageModule(nn.Module):
     def fuse(self) -> None:
         """Switch to faster operations that differ only in rounding, if the model has any."""
 
+    def adapt_to_gpu(self, may_round: Callable[[], bool]) -> None:
+        """Switch to operations that suit the GPU that the model is on, if any.
+
+        Args:
+          may_round: tells whether a product outside autocast may use float16.
+        """
+
+    def packs_rows(self, length: int) -> bool:
+        """Tell whether the padding of examples up to this length takes memory only in attention."""
+        return False
+
     def use_spare_memory(self, spare_bytes: int) -> None:
         """Take a small part of this much host memory, if that makes float32 products faster."""
 

@@ -6,7 +6,7 @@ Forecasts and training use the same functions, so a forecast describes what a no
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
@@ -22,6 +22,10 @@ LOSS_CHUNK_LOGITS: Final = 1 << 22
 """Few enough for a CPU's cache, and the least on any device."""
 _GPU_CHUNK_LOGITS: Final = 1 << 27
 """Each chunk reads the whole head and produces a gradient of it, which limits a GPU's speed."""
+GPU_WIDENED_ELEMENTS: Final = 1 << 27
+"""The frozen weights that a GPU widens at once."""
+GPU_SHARE: Final = 0.8
+"""Of a GPU's free memory. The rest is left to fragmentation and to errors of the estimate."""
 UNTUNED_BITS: Final = 16
 _LOGIT_COPIES: Final = 3
 """Log probabilities, their gradient and that of the logits exist at the same time."""
@@ -102,6 +106,21 @@ def temporary_bytes(model: Transformer, cut: Cut) -> int:
     return 3 * model.vocabulary * model.width * DTYPE_BYTES[model.dtype]
 
 
+def gpu_activation_bytes(model: Transformer, cut: Cut, free_bytes: int) -> int:
+    """Return what activations may take of a GPU's own memory, once the gradients have theirs."""
+    return max(0, int(GPU_SHARE * (free_bytes - gpu_working_bytes(model, cut))))
+
+
+def gpu_working_bytes(model: Transformer, cut: Cut) -> int:
+    """Return what a pass takes at any length: above all, 16-bit copies of the weights in use."""
+    copied = trained_parameters(model, cut)
+    if model.lora and model.base_bits == 32:
+        copied += parameters_of(model, cut)
+    elif model.lora:
+        copied += min(GPU_WIDENED_ELEMENTS, model.layer_parameters)
+    return 2 * copied + temporary_bytes(model, cut)
+
+
 def batch_bytes(model: LayeredModelSpec, sequences: int) -> int:
     """Return the size of a batch's inputs and targets, with the copies made while it is drawn."""
     token_bytes = DTYPE_BYTES[model.TOKENS]
@@ -143,6 +162,10 @@ class Activations:
             logit_bytes=size * _LOGIT_COPIES * model.vocabulary * cut.is_last,
             can_save=model.can_recompute,
         )
+
+    def in_mixed_precision(self) -> Activations:
+        """Return the sizes under autocast. The layers' inputs and the loss stay in float32."""
+        return replace(self, layer_bytes=self.layer_bytes // 2)
 
     def size(self, tokens: int, savings: Savings) -> int:
         """Return the peak size for a microbatch."""

@@ -29,7 +29,7 @@ def forked_rng(seed: int | None = None) -> Iterator[None]:
     with _RNG_STATE:
         state = torch.get_rng_state()
         if seed is not None:
-            torch.manual_seed(seed)
+            torch.default_generator.manual_seed(seed)  # `torch.manual_seed` reseeds GPUs too
     try:
         yield
     finally:

@@ -98,6 +98,10 @@ class ObjectiveKind(ABC):
     def stage(self, module: nn.Module) -> StageObjective:
         """The module must be on its device already."""
 
+    def packed_stage(self, module: nn.Module, samples: int) -> StageObjective:
+        """Like `stage`, for rows that pack this many samples. See `Objective.can_pack`."""
+        raise NotImplementedError(f"{self.run.objective.description} has no packed rows")
+
     @abstractmethod
     def score(self, on: Scoring, model: Subject, *, step: int, deadline_s: float) -> Answers | None:
         """Return None if there are no rows to score."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from murmura.protocols.answers import Answers, Earlier
 from murmura.protocols.evidence import loss_change
+from murmura.swarm.data.corpus.packed import PackedSampler
 from murmura.swarm.data.corpus.split import Sequences, as_corpus
 from murmura.swarm.data.sequences import Batching, RunText, Sampler
 from murmura.swarm.objectives.base import (
@@ -30,7 +31,8 @@ class DpoKind(ObjectiveKind):
         return PairedExamples(as_corpus(text))
 
     def staged_sampler(self, text: RunText, batching: Batching) -> Sampler:
-        return StagedPairs(self.rows(text).sampler(batching))
+        pairs = self.rows(text).sampler(batching)
+        return StagedPairs(PackedSampler(pairs, sides=2) if batching.is_packed else pairs)
 
     def has_staged_length(self, length: int) -> bool:
         context = self.run.model.context
@@ -46,6 +48,11 @@ class DpoKind(ObjectiveKind):
         from murmura.swarm.preferences.staged import PreferenceStage
 
         return PreferenceStage(self.run, module)
+
+    def packed_stage(self, module: nn.Module, samples: int) -> StageObjective:
+        from murmura.swarm.preferences.staged import PackedPreferenceStage
+
+        return PackedPreferenceStage(self.run, module, samples)
 
     def score(self, on: Scoring, model: Subject, *, step: int, deadline_s: float) -> Answers | None:
         from murmura.swarm.answers.pairs import sampled_pairs

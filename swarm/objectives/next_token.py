@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, cast
 from murmura.protocols.answers import Answers, Earlier
 from murmura.protocols.evidence import loss_change
 from murmura.protocols.run import RunSpec
+from murmura.swarm.data.corpus.packed import PackedSampler
 from murmura.swarm.data.corpus.samplers import count_targets
 from murmura.swarm.data.corpus.split import Sequences
 from murmura.swarm.data.sequences import Batching, RunText, Sampler
@@ -33,7 +34,8 @@ class NextTokenKind(ObjectiveKind):
         return text
 
     def staged_sampler(self, text: RunText, batching: Batching) -> Sampler:
-        return self.rows(text).sampler(batching)
+        examples = self.rows(text).sampler(batching)
+        return PackedSampler(examples) if batching.is_packed else examples
 
     def has_staged_length(self, length: int) -> bool:
         return length <= (self.run.example_tokens_max if self.run.has_examples else 0)
@@ -43,6 +45,11 @@ class NextTokenKind(ObjectiveKind):
 
     def stage(self, module: nn.Module) -> StageObjective:
         return _NextTokenStage(self.run, module)
+
+    def packed_stage(self, module: nn.Module, samples: int) -> StageObjective:
+        from murmura.swarm.huggingface.packed_row import PackedStage
+
+        return PackedStage(module, samples, self.run.model.context)
 
     def score(self, on: Scoring, model: Subject, *, step: int, deadline_s: float) -> Answers | None:
         from murmura.swarm.answers.sampled import sampled_answers

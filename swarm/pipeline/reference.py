@@ -20,7 +20,7 @@ from murmura.swarm.data.sequences import Sampler, TokenBatch
 from murmura.swarm.hosting.schedule import is_decayed, learning_rate
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.models.contract import StageModule
-from murmura.swarm.objectives.registry import objective_kind
+from murmura.swarm.pipeline.stage.objective import stage_objective
 
 _RowLosses: TypeAlias = Callable[[Tensor, Tensor], Tensor]
 
@@ -49,7 +49,7 @@ def train_reference(
     pipeline = pipeline_of(run)
     model = build_stage(pipeline.model, 1, 0, run.seed)
     optimizer = _optimizer(model, pipeline.optimizer)
-    row_losses = objective_kind(run).stage(model).losses
+    row_losses = stage_objective(run, model).losses
     losses: list[float] = []
     held_out = {0: held_out_loss(model, run, dataset)}
     train_s = 0.0
@@ -62,7 +62,7 @@ def train_reference(
             held_out[step + 1] = held_out_loss(model, run, dataset)
         if on_step is not None:
             on_step(step + 1, losses[-1])
-    tokens = pipeline.steps * pipeline.microbatches * pipeline.sequences * pipeline.model.context
+    tokens = pipeline.steps * pipeline.microbatches * pipeline.samples * pipeline.model.context
     parameters = {name: parameter.detach().clone() for name, parameter in _trained(model)}
     return ReferenceResult(tuple(losses), held_out, parameters, tokens / train_s)
 
@@ -71,7 +71,7 @@ def train_reference(
 def held_out_loss(model: StageModule, run: RunSpec, dataset: Sampler) -> float:
     """Return the mean validation loss in nats per token."""
     count = pipeline_of(run).evaluation_microbatches
-    row_losses = objective_kind(run).stage(model).losses
+    row_losses = stage_objective(run, model).losses
     return (
         sum(_loss(row_losses, dataset.held_out_batch(index)).item() for index in range(count))
         / count

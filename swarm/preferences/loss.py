@@ -34,7 +34,12 @@ def pair_losses(
     """Return a loss per pair, (B,), given the reference's `summed_losses` (2B,)."""
     targets = targets.cpu()
     after, router = summed_losses(module, apart(x), apart(targets))
-    chosen, rejected = (before - after).chunk(2)
     is_pair = (targets[:, 1:] >= 0).any(dim=1)  # fillers complete a validation batch
-    weights = send(is_pair / mean_weights(targets), after.device)
-    return F.softplus(beta * (rejected - chosen)) * weights + router.view(2, -1).mean(dim=0)
+    return weighted_losses(beta, before - after, router, is_pair / mean_weights(targets))
+
+
+def weighted_losses(beta: float, gains: Tensor, router: Tensor, weights: Tensor) -> Tensor:
+    """Return a loss per pair, from each conversation's gain in log-probability and router loss."""
+    chosen, rejected = gains.chunk(2)
+    losses = F.softplus(beta * (rejected - chosen)) * send(weights, gains.device)
+    return losses + router.view(2, -1).mean(dim=0)

@@ -76,7 +76,7 @@ class StoredExperts:
         """Load the base model. The library follows the node's updates and withdrawals."""
         from murmura.swarm.expert_library.library import Library
         from murmura.swarm.huggingface.adapters import add_adapters
-        from murmura.swarm.huggingface.loading import Target, load_whole
+        from murmura.swarm.huggingface.loading import Target, load_whole, prepare_inference
         from murmura.swarm.huggingface.text_model import writer_of
 
         run = self.run
@@ -88,7 +88,7 @@ class StoredExperts:
             folder, Target(device), bits=spec.base_bits, tied=spec.tied, files=spec.files
         )
         add_adapters(module.network, spec.lora)
-        model = writer_of(module.eval(), folder, chat=run.data.chat)
+        model = writer_of(prepare_inference(module).eval(), folder, chat=run.data.chat)
         return Library(replace(model, run=run.name), self.experts)
 
 

@@ -58,5 +58,6 @@ def write_preference_run(mode, folder, owner_dir):
     model = write_family("smollm2", folder / "model", num_hidden_layers=2)
     common = ("--model", write_adapters(folder / "adapters", model), "--validation", "0.3")
     path = folder / "run.toml"
-    path.write_text(command(owner_dir, "new", data, *common, *OPTIONS[mode]).stdout)
+    text = command(owner_dir, "new", data, *common, *OPTIONS[mode]).stdout
+    path.write_text(text.replace("\n[pipeline]", "\n[pipeline]\npacked = true"))
     return path, data

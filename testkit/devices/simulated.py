@@ -127,6 +127,9 @@ class _Backend(backend_registration._DummyBackendModule):
     def max_memory_allocated(self, device):
         return state.peak
 
+    def reset_peak_memory_stats(self, device):
+        state.peak = state.used
+
     def recommended_max_memory(self):
         return state.capacity
 
@@ -268,7 +271,7 @@ def _compute(op, *args, **kwargs):
         op = aten.convolution.default
     elif name == "convolution_backward_overrideable":
         op, args = aten.convolution_backward.default, (*args[:3], [args[0].size(1)], *args[3:])
-    elif name.startswith("bitwise_"):
+    elif name.startswith(("bitwise_", "remainder")):
         op = op.overloadpacket  # a Python number arrives where the overload wants a tensor
     call = partial(
         op, *map_nested(down, args), **{key: map_nested(down, each) for key, each in kwargs.items()}

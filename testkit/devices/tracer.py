@@ -126,6 +126,7 @@ def tracing(card: Card):
     tracer = Tracer(card)
     replacements = {
         "murmura.swarm.huggingface.attention.has_fused_kernel": _has_fused_kernel,
+        "murmura.swarm.huggingface.gpu_trials.works": lambda trial, device: True,
         "testkit.devices.simulated.state.allocate": tracer.allocate,
         "torch.tensor": _tensor,
         "torch.nn.functional.scaled_dot_product_attention": _attention,

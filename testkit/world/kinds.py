@@ -146,6 +146,9 @@ KINDS: Final = {
         base={"num_hidden_layers": 2},
         layer_s=1.5,
     ),
+    "pipeline, packed": _PIPELINE.with_keys(
+        {"training.batch": 6, "pipeline.microbatches": 2, "pipeline.packed": "true"}
+    ),
     **_PREFERENCES,
     "moe": _MIXTURE,
     "moe, full machines": replace(_MIXTURE, is_pretrained=False).with_keys(

@@ -12,6 +12,7 @@ from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.evaluations import evaluation_keys
 from murmura.node.commands.create.findings import Findings
 from murmura.node.commands.create.link import with_activations
+from murmura.node.commands.create.packing import with_packing
 from murmura.node.commands.create.preferences import preference_keys
 from murmura.node.commands.create.rehearsal import rehearsal_table
 from murmura.node.errors import ConfigError
@@ -99,7 +100,7 @@ def _seconds_alone(design: Design, choices: Choices, found: Findings) -> float:
     """A CPU's speed is assumed and not measured, so that the same command gives the same run."""
     compute = choices.compute(found.machine)
     overhead_s = compute.overhead_s(
-        layers=design.layers, trained_parameters=design.trained_parameters
+        layers=design.layers, trained_parameters=design.trained_parameters, model=found.model
     )
     work = design.work
     return work.seconds * compute.slowdown(width=design.width) + work.steps * overhead_s
@@ -110,7 +111,7 @@ def _pipeline_seconds(draft: Draft, choices: Choices, found: Findings) -> float:
     hardware = choices.hardware(found.machine)
     if choices.upload:
         draft = with_activations(draft, choices, found, say=lambda line: None)
-    run = draft.run()
+    run = with_packing(draft, choices, found).run()
     return plan_for(run, hardware, choices.member_count(run)).seconds
 
 

@@ -51,3 +51,5 @@ class Findings:
     model: HuggingFaceSpec | None = None
     """None stands for the built-in model."""
     has_weights: bool = False
+    attends_packed: bool = False
+    """Its stages can compute packed rows without padding them again."""

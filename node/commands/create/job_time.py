@@ -42,7 +42,7 @@ def duration_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator
         yield Topic.TIME.detail(
             "The GPU's speed is an estimate; on a machine with it, `murmura plan` measures it"
         )
-    if model.mixture and not compute.is_cpu:
+    if model.mixture and not (compute.is_cpu or compute.card):
         yield Topic.TIME.summary(
             "A mixture may take many times as long, because its small products keep no GPU busy"
         )

@@ -9,6 +9,7 @@ from typing import Final
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.findings import Findings
+from murmura.node.commands.create.packing import with_packing
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.equivalents import with_best_activations
 from murmura.node.stored.forecast.plan import plan_for, scaling_of
@@ -39,6 +40,7 @@ def adapted_to_link(draft: Draft, choices: Choices, found: Findings, say: Say) -
                     "On home links, `murmura new PATH --upload 20Mbit` speeds it up by compressing more"
                 )
             )
+        draft = with_packing(draft, choices, found)
         for line in _copies_advice(draft.run(), choices, found):
             say(line)
     elif choices.upload and choices.run_mode == "gossip":

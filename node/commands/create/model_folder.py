@@ -37,6 +37,7 @@ from murmura.swarm.huggingface.initial_adapters import check_initial
 from murmura.swarm.huggingface.loss import check_loss_in_pipeline, router_loss_weight
 from murmura.swarm.huggingface.mixture import configured_balance, mixture_of
 from murmura.swarm.huggingface.opening import describe, stage_outline
+from murmura.swarm.huggingface.packing import STAGED_TYPES, can_pack
 from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.extra import needs_extra, quietly
 from murmura.swarm.model_files.folder import (
@@ -117,6 +118,9 @@ class ModelFolder:
         return replace(
             spec, context=context, base_bits=choices.base_bits or (16 if is_narrow else 32)
         )
+
+    def attends_packed(self, length: int) -> bool:
+        return can_pack(self._config, length, STAGED_TYPES)
 
     def with_source(self, draft: Draft, layers: tuple[int, ...], say: Say) -> Draft:
         """Add the keys by which the nodes of a split model fetch only their stages."""

@@ -135,4 +135,9 @@ def _survey(
     else:
         data = survey_examples(place, choices, model, say, meter)
     found = Findings(data=data, machine=machine)
-    return replace(found, model=model.spec, has_weights=model.has_weights) if model else found
+    if model is None:
+        return found
+    attends_packed = model.attends_packed(data.context)
+    return replace(
+        found, model=model.spec, has_weights=model.has_weights, attends_packed=attends_packed
+    )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Literal
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,6 +17,9 @@ class Card:
     gigabytes: int
     """Of its most common variant."""
     tflops: float
+    gb_s: float = 600.0
+    """The vendor's memory bandwidth."""
+    products: Literal["bfloat16", "float16", "float32"] = "bfloat16"
 
     @property
     def key(self) -> str:
@@ -25,37 +28,37 @@ class Card:
 
 
 CARDS: Final = (
-    Card("GTX 1060", 6, 2),
-    Card("GTX 1070", 8, 3),
-    Card("GTX 1080", 8, 4),
-    Card("GTX 1650", 4, 1.5),
-    Card("GTX 1660", 6, 2.5),
-    Card("RTX 2060", 6, 9),
-    Card("RTX 2070", 8, 11),
-    Card("RTX 2080", 8, 14),
-    Card("RTX 3050", 8, 7),
-    Card("RTX 3060", 12, 11),
-    Card("RTX 3070", 8, 17),
-    Card("RTX 3080", 10, 24),
-    Card("RTX 3090", 24, 28),
-    Card("RTX 4060", 8, 12),
-    Card("RTX 4070", 12, 22),
-    Card("RTX 4080", 16, 34),
-    Card("RTX 4090", 24, 50),
-    Card("RTX 5060", 8, 15),
-    Card("RTX 5070", 12, 24),
-    Card("RTX 5080", 16, 40),
-    Card("RTX 5090", 32, 70),
-    Card("RTX A6000", 48, 45),
-    Card("P100", 16, 4),
-    Card("T4", 15, 8),
-    Card("V100", 16, 35),
-    Card("L4", 22, 20),
-    Card("A10", 22, 28),
-    Card("A10G", 22, 25),
-    Card("L40S", 45, 70),
-    Card("A100", 40, 100),
-    Card("H100", 80, 250),
+    Card("GTX 1060", 6, 2, 192, "float32"),
+    Card("GTX 1070", 8, 3, 256, "float32"),
+    Card("GTX 1080", 8, 4, 320, "float32"),
+    Card("GTX 1650", 4, 1.5, 128, "float32"),
+    Card("GTX 1660", 6, 2.5, 192, "float32"),
+    Card("RTX 2060", 6, 9, 336, "float16"),
+    Card("RTX 2070", 8, 11, 448, "float16"),
+    Card("RTX 2080", 8, 14, 448, "float16"),
+    Card("RTX 3050", 8, 7, 224),
+    Card("RTX 3060", 12, 11, 360),
+    Card("RTX 3070", 8, 17, 448),
+    Card("RTX 3080", 10, 24, 760),
+    Card("RTX 3090", 24, 28, 936),
+    Card("RTX 4060", 8, 12, 272),
+    Card("RTX 4070", 12, 22, 504),
+    Card("RTX 4080", 16, 34, 717),
+    Card("RTX 4090", 24, 50, 1008),
+    Card("RTX 5060", 8, 15, 448),
+    Card("RTX 5070", 12, 24, 672),
+    Card("RTX 5080", 16, 40, 960),
+    Card("RTX 5090", 32, 70, 1792),
+    Card("RTX A6000", 48, 45, 768),
+    Card("P100", 16, 4, 732, "float32"),
+    Card("T4", 15, 8, 320, "float16"),
+    Card("V100", 16, 35, 900, "float16"),
+    Card("L4", 22, 20, 300),
+    Card("A10", 22, 28, 600),
+    Card("A10G", 22, 25, 600),
+    Card("L40S", 45, 70, 864),
+    Card("A100", 40, 100, 1555),
+    Card("H100", 80, 250, 2000),
 )
 
 

@@ -12,8 +12,10 @@ from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.gpu_memory import gpu_products
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.cards import Card, card_named
+from murmura.node.stored.forecast.gpu_passes import microbatch_seconds, stage_slowdown
 from murmura.node.stored.forecast.memory import Memory, forecasts
 from murmura.protocols.run import RunSpec
+from murmura.protocols.run.model import Transformer
 from murmura.swarm.planning.estimates import ASSUMED_MEMBERS, ASSUMED_UPLOAD_BYTES_S, MemberSpeed
 from murmura.swarm.planning.sample_cost import token_flops, work_tokens
 from murmura.swarm.whole_model.forecast import trained_numbers
@@ -22,6 +24,7 @@ FLOPS_PER_CORE: Final = 2e10
 """Typical float32 training throughput per core; measured from 1.2e10 to 6e10."""
 GPU_FLOPS: Final = 3e13
 """Assumed for a recent consumer GPU."""
+_TYPICAL: Final = Card("typical GPU", 24, GPU_FLOPS / 1e12)
 
 # These three fit CPU steps of models with 2 to 32 layers and widths of 32 to 224, on one core.
 _LAYER_S: Final = 0.003
@@ -45,6 +48,8 @@ class FlopRate:
     one: str = "one such machine"
     """Describes one of the machines."""
     is_cpu: bool = False
+    card: Card | None = None
+    """The GPU, if launches and memory traffic are added to its arithmetic."""
 
     @classmethod
     def stated(cls, tflops: Sequence[float]) -> FlopRate:
@@ -62,9 +67,11 @@ class FlopRate:
     def of_gpu(cls, card: Card | None = None) -> FlopRate:
         if card is None:
             name = f"GPUs of {GPU_FLOPS / 1e12:g} TFLOP/s"
-            return cls((GPU_FLOPS,), name, one="a typical GPU (an assumed speed)")
+            return cls((GPU_FLOPS,), name, one="a typical GPU (an assumed speed)", card=_TYPICAL)
         one = f"one {card.name} (an estimated speed)"
-        return cls((1e12 * card.tflops,), f"{card.name} GPUs", has_overhead=True, one=one)
+        return cls(
+            (1e12 * card.tflops,), f"{card.name} GPUs", has_overhead=True, one=one, card=card
+        )
 
     @classmethod
     def of_node(cls, config: NodeConfig, cores: int) -> FlopRate:
@@ -82,11 +89,14 @@ class FlopRate:
             self, flops=flops, name=f"machines with {gpus}", one=f"this machine's {gpus}"
         )
 
-    def overhead_s(self, *, layers: int, trained_parameters: int) -> float:
+    def overhead_s(
+        self, *, layers: int, trained_parameters: int, model: Transformer | None = None
+    ) -> float:
         """Return the part of a step's time that does not depend on the batch."""
-        if not self.has_overhead:
-            return 0.0
-        return layers * _LAYER_S + trained_parameters * _UPDATE_FLOPS / self.flops[0]
+        update_s = trained_parameters * _UPDATE_FLOPS / self.flops[0]
+        if self.card and model:
+            return microbatch_seconds(self.card, model) + update_s
+        return layers * _LAYER_S + update_s if self.has_overhead else 0.0
 
     def slowdown(self, *, width: int) -> float:
         """Return how many times longer a sample takes than its arithmetic suggests."""
@@ -99,11 +109,17 @@ class FlopRate:
                 "the computation of this run's model is unknown",
                 "`murmura plan RUN_FILE` without a stated speed benchmarks this machine",
             )
-        tokens = work_tokens(run, staged=bool(info_of(run.mode).stages(run)))
+        staged = bool(info_of(run.mode).stages(run))
+        tokens = work_tokens(run, staged=staged)
         mean = statistics.fmean(self.flops)
         sample_s = tokens * token_flops(model) / mean * self.slowdown(width=model.width)
-        overhead_s = self.overhead_s(layers=model.layers, trained_parameters=trained_numbers(run))
-        rates = part_rates(run, 1 / (sample_s + overhead_s / run.training.batch))
+        overhead_s = self.overhead_s(
+            layers=model.layers, trained_parameters=trained_numbers(run), model=model
+        )
+        whole_s = sample_s + overhead_s / run.training.batch
+        if staged and self.card:
+            whole_s = _staged_sample_seconds(self.card, run, model, sample_s)
+        rates = part_rates(run, 1 / whole_s)
         if len(rates) == len(self.flops):
             rates = tuple(rate * own / mean for rate, own in zip(rates, self.flops, strict=True))
         return MemberSpeed(sample_s, overhead_s, upload_bytes_s, rates)
@@ -182,3 +198,12 @@ def part_rates(run: RunSpec, samples_per_second: float) -> tuple[float, ...]:
     sizes = info_of(run.mode).part_costs(run) or [part.parameters for part in forecasts(run)]
     sizes = sizes or [1] * max(1, info_of(run.mode).stages(run))
     return tuple(samples_per_second * sum(sizes) / size for size in sizes)
+
+
+def _staged_sample_seconds(
+    card: Card, run: RunSpec, model: Transformer, arithmetic_s: float
+) -> float:
+    """Return a sample's time in all stages. Their optimizer steps run on the CPU."""
+    passes_s = getattr(run.table, "microbatches", 1) * microbatch_seconds(card, model)
+    update_s = trained_numbers(run) * _UPDATE_FLOPS / FLOPS_PER_CORE
+    return arithmetic_s * stage_slowdown(card, run) + (passes_s + update_s) / run.training.batch

@@ -16,6 +16,7 @@ from murmura.node.modes import info_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import Forecast
+from murmura.swarm.models.footprint import GPU_SHARE
 from murmura.swarm.system.readings import available_memory_bytes, total_memory_bytes
 
 PROGRAM_BYTES: Final = 500 << 20
@@ -83,15 +84,15 @@ def least_need(spec: RunSpec, part: Forecast, memory: Memory) -> Memory:
 
 
 def peak(spec: RunSpec, part: Forecast, memory: Memory) -> Memory:
-    """Return what a node will take. Activations use up to half of the memory that is left."""
+    """Return what a node will take. Activations use up to half of the RAM that is left, or most of a GPU."""
     state = _need(spec, part, memory, 0)
     left = (
-        memory.gpu_bytes - state.gpu_bytes
+        int(GPU_SHARE * (memory.gpu_bytes - state.gpu_bytes))
         if state.gpu_bytes
-        else (memory.host_bytes - state.host_bytes) // state.devices
+        else (memory.host_bytes - state.host_bytes) // state.devices // 2
     )
     most = max(part.activation_bytes_max, part.gpu_activation_bytes_max if state.gpu_bytes else 0)
-    activations = max(part.activation_bytes_min, min(most, left // 2))
+    activations = max(part.activation_bytes_min, min(most, left))
     return _need(spec, part, memory, activations)
 
 

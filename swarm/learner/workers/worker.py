@@ -73,4 +73,7 @@ def _load(setup: Setup, device: str) -> Passes:
         task.prepare(hosted.module)
     loss = task.loss if setup.sample_shape is None else classification_loss
     acceleration = Acceleration(run, hosted, setup.speedups, setup.spare_bytes)
-    return Passes(hosted, Microbatches(run, hosted, at_once, setup.spare_bytes), loss, acceleration)
+    microbatches = Microbatches(
+        run, hosted, at_once, setup.spare_bytes, is_mixed=acceleration.is_mixed
+    )
+    return Passes(hosted, microbatches, loss, acceleration)

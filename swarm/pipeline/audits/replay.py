@@ -21,7 +21,7 @@ from murmura.swarm.hosting.progress import watch_layers
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.cut import Cut
-from murmura.swarm.objectives.registry import objective_kind
+from murmura.swarm.pipeline.stage.objective import stage_objective
 from murmura.swarm.pipeline.stage.sample import joined_sample, sample_of
 from murmura.swarm.state.tensor_file import TensorReader
 
@@ -75,7 +75,7 @@ class StageReplay:
 
     def _forward(self, module: StageModule, cut: Cut, x: Tensor, targets: Tensor) -> Tensor:
         """Return the activations, or the loss at the end of the model."""
-        objective = objective_kind(self.run).stage(module)
+        objective = stage_objective(self.run, module)
         return objective.losses(x, targets).mean() if cut.is_last else objective.forward(x)
 
     @torch.no_grad()

@@ -88,5 +88,5 @@ def _retained_bytes(run: RunSpec) -> int:
     pipeline = pipeline_of(run)
     boundary = sent_bytes_max(run)
     microbatch = 2 * (pipeline.stages - 1) * boundary
-    microbatch += footprint.batch_bytes(pipeline.model, pipeline.sequences)
+    microbatch += footprint.batch_bytes(pipeline.model, pipeline.samples)
     return microbatch * -(-pipeline.microbatches // pipeline.stages)

@@ -39,7 +39,7 @@ def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") ->
         step_s = min(_step_s(hosted) for _ in range(_STEPS))
         del hosted  # two stages may not fit
         each_s = microbatch_s + step_s / pipeline.microbatches
-        yield Measured(f"stage {stage}", pipeline.sequences / each_s, "samples/s")
+        yield Measured(f"stage {stage}", pipeline.samples / each_s, "samples/s")
 
 
 async def rating(run: RunSpec, stage: int | None, compute: ComputeThread) -> float:
@@ -72,7 +72,7 @@ def _microbatch(hosted: HostedStage) -> Callable[[], object]:
     """Return a function that runs one microbatch's forward and backward passes at a stage."""
     run = hosted.run
     stage = hosted.stage
-    length = run.objective.staged_parts * run.model.context
+    length = run.objective.staged_parts * run.model.context * (pipeline_of(run).packed_samples or 1)
     x = _random(input_spec(run, stage, 1, length))
     if hosted.is_last:
         targets = _random(target_spec(run, 1, length))

@@ -62,7 +62,7 @@ def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: 
       rates: One host's samples per second at each stage.
     """
     pipeline = pipeline_of(run)
-    passes_s = [pipeline.sequences / rate for rate in rates]
+    passes_s = [pipeline.samples / rate for rate in rates]
     replicas = replicas_by_part(passes_s, nodes)
     tensor_s = _tensor_bytes(run) / (upload_bytes_s * (1 - LINK_SHARE * pipeline.copies))
     uploads = _uploads(run, replicas)
@@ -110,6 +110,7 @@ def _tensor_bytes(run: RunSpec) -> int:
         return 0
     length = round(run.data.example_tokens or 0) if run.has_examples else 0
     length = run.objective.staged_tokens(length or run.model.context)
+    length *= pipeline_of(run).packed_samples or 1
     return sum(spec.byte_count for spec in as_sent(run, output_spec(run, 0, 1, length)))
 
 

@@ -29,7 +29,8 @@ class KeptForwards:
         self.used_bytes = 0
         self._forwards: dict[Hashable, _Forward] = {}
         self._sizes: dict[int, int] = {}
-        """Tokens -> measured bytes. Not proportional, because long inputs may be recomputed."""
+        """Tokens -> measured bytes. Not proportional, because long inputs may be recomputed.
+        On a GPU, that depends on the free room, so every pass is measured."""
 
     def has_room(self, x: Tensor) -> bool:
         """Return whether the activations of `x` fit in the cache, as far as their size is known."""
@@ -38,16 +39,18 @@ class KeptForwards:
     def add(self, key: Hashable, x: Tensor, compute: Callable[[Tensor], Tensor]) -> Tensor:
         """Return `compute(x)`, and cache its graph if it fits."""
         self._drop(key)
-        if _tokens(x) in self._sizes:
+        if size := self._sizes.get(_tokens(x)):
             y = compute(x)
         else:
             measured = _Measured()
             with measured:
                 y = compute(x)
-            self._sizes[_tokens(x)] = measured.size_bytes + y.nbytes
-        if self.has_room(x):
-            forward = self._forwards[key] = _Forward(x, y, self._sizes[_tokens(x)])
-            self.used_bytes += forward.size_bytes
+            size = measured.size_bytes + y.nbytes
+            if x.is_cpu:
+                self._sizes[_tokens(x)] = size
+        if self.used_bytes + size <= self.spare_bytes:
+            self._forwards[key] = _Forward(x, y, size)
+            self.used_bytes += size
         return y
 
     def take(self, key: Hashable, x: Tensor) -> tuple[Tensor, Tensor] | None:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Hashable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import torch
 from torch import Tensor
@@ -28,9 +28,9 @@ from murmura.protocols.pipeline.view import LOSS_MAX
 from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting.device import (
     find_device,
+    has_own_memory,
     precision,
     release_cache,
-    room_for_more,
 )
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.finite import require_finite
@@ -39,14 +39,18 @@ from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import exact_cos, learning_rate
 from murmura.swarm.kinds.models.registry import build_stage
 from murmura.swarm.models.contract import StageModule
-from murmura.swarm.objectives.registry import objective_kind
+from murmura.swarm.models.footprint import gpu_activation_bytes
 from murmura.swarm.pipeline.stage.activations import KeptForwards
+from murmura.swarm.pipeline.stage.objective import stage_objective
 from murmura.swarm.pipeline.stage.sample import joined_sample, sample_of
-from murmura.swarm.pipeline.transfer.shapes import microbatches_of
+from murmura.swarm.pipeline.transfer.shapes import microbatches_of, stage_cut
 
 log = logging.getLogger(__name__)
 
 Result = TypeVar("Result")
+
+_CACHE_SHARE: Final = 0.75
+"""What one forward pass may take of the cache's free part."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,17 +63,21 @@ class LossResult:
     """The (B, T, C) gradient of the sum of `losses`, or None if this is also the first stage."""
 
 
-def open_stage(run: RunSpec, stage: int, device: str, spare_bytes: int = 0) -> HostedStage:
+def open_stage(
+    run: RunSpec, stage: int, device: str, spare_bytes: int = 0, *, float16: bool = True
+) -> HostedStage:
     """Build a stage on the requested device. Raises DeviceError.
 
     Args:
       spare_bytes: Host memory for activations; a GPU uses its own. Half is for the running call, and half for cached
         forward passes.
+      float16: A GPU may round its large products to float16 where it does not use bfloat16.
     """
     hosted = HostedStage(run, stage, find_device(device))
     hosted.kept.spare_bytes = hosted.module.activation_budget = spare_bytes // 2
     hosted.lift_limits()
     hosted.module.fuse()
+    hosted.module.adapt_to_gpu(lambda: float16)
     hosted.module.use_spare_memory(spare_bytes)
     return hosted
 
@@ -99,7 +107,7 @@ class HostedStage(HostedModule):
         module = build_stage(pipeline.model, pipeline.stages, stage, run.seed, pipeline.layers)
         module.sequence_weight = 1 / pipeline.sequences
         super().__init__(module, pipeline.optimizer, device=device, apart=device != "cpu")
-        self._objective = objective_kind(run).stage(module)
+        self._objective = stage_objective(run, module)
 
     def retrying(self, call: Callable[[], Result]) -> Result:
         """Run a call, retrying with less memory whenever it runs out, as long as that is possible."""
@@ -117,9 +125,15 @@ class HostedStage(HostedModule):
     def lift_limits(self) -> None:
         """Compute whole microbatches, and on a GPU plan with the memory that is free now."""
         self._rows_max = None
-        if self.device.type != "cpu":  # half of what the accumulator and one call's gradient leave
-            room = room_for_more(str(self.device), 0) + self.kept.used_bytes // 2 - self.flat.nbytes
-            self.kept.spare_bytes = self.module.activation_budget = max(0, room) // 2
+        if self.device.type == "cpu":
+            return
+        # A call computes its gradient beside the accumulator.
+        room = max(0, self.free_bytes() + self.kept.used_bytes - self.flat.nbytes)
+        if (model := self.run.model.transformer) and has_own_memory(self.device):
+            room = gpu_activation_bytes(model, stage_cut(self.run, self.stage), room)
+        else:
+            room //= 2
+        self.kept.spare_bytes = self.module.activation_budget = room // 2
 
     def _use_less(self) -> bool:
         """Reduce memory use: cache fewer forward passes, then none, then compute fewer sequences at once, then recompute layers."""
@@ -147,7 +161,7 @@ class HostedStage(HostedModule):
           key: If set, cache the activations, if there is room, for a backward pass with the same key.
         """
         if key is not None and self.kept.has_room(x):
-            y = self.kept.add(key, self._as_leaf(x), self._activations).detach()
+            y = self.kept.add(key, self._as_leaf(x), self._cached_activations).detach()
         else:
             with torch.no_grad():
                 y = self._activations(x.to(self.device))
@@ -232,6 +246,17 @@ class HostedStage(HostedModule):
         with precision(self.device):
             y = self._in_parts(self._objective.forward, x)
         return y.to(self.flat.dtype)
+
+    def _cached_activations(self, x: Tensor) -> Tensor:
+        """A GPU recomputes more layers as its cache fills, so that later calls find room too."""
+        budget = self.module.activation_budget
+        if budget is not None and self.device.type != "cpu":
+            left = max(0, self.kept.spare_bytes - self.kept.used_bytes)
+            self.module.activation_budget = min(budget, int(_CACHE_SHARE * left))
+        try:
+            return self._activations(x)
+        finally:
+            self.module.activation_budget = budget
 
     def _losses(self, x: Tensor, targets: Tensor) -> Tensor:
         with precision(self.device):

@@ -19,6 +19,7 @@ import shutil
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeAlias
 
@@ -395,7 +396,8 @@ class StageState:
             await self._hooks.fetch_weights(stage_cut(self._run_spec, stage))
         compute = self._compute
         spare_bytes = compute.spare_bytes - room_for_transfers(self._run_spec, compute.spare_bytes)
-        return await compute.run_own(open_stage, self._run_spec, stage, compute.device, spare_bytes)
+        opening = partial(open_stage, float16=compute.speedups.float16)
+        return await compute.run_own(opening, self._run_spec, stage, compute.device, spare_bytes)
 
     async def _build(self, stage: int) -> None:
         """Build the stage's module with the run's initial weights."""

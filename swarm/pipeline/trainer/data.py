@@ -56,7 +56,8 @@ def microbatches_over(text: RunText, run: RunSpec, path: str = "") -> Sampler:
     batching = Batching(
         seed=run.seed,
         context=pipeline.model.context,
-        sequences=pipeline.sequences,
+        sequences=pipeline.samples,
+        is_packed=bool(pipeline.packed_samples),
         microbatches=pipeline.microbatches,
         evaluation_samples=run.training.evaluation_samples,
     )

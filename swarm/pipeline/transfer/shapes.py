@@ -59,6 +59,8 @@ def has_length(run: RunSpec, length: int) -> bool:
     """Tell whether a call may state this length."""
     from murmura.swarm.objectives.registry import objective_kind  # loads numpy
 
+    if (pipeline := pipeline_of(run)).packed_samples:
+        return (length or pipeline.model.context) in pipeline.packed_lengths
     return objective_kind(run).has_staged_length(length)
 
 

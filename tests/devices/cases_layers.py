@@ -1,0 +1,129 @@
+"""The faster forms of a model's layers give the CPU's results, or are not used."""
+
+import pytest
+import torch
+import transformers
+
+from murmura.swarm.hosting.device import precision, relative_error
+from murmura.swarm.hosting.scaled_rows import float16_linear
+from murmura.swarm.huggingface import expert_batches, gpu_layers, gpu_trials
+from murmura.swarm.huggingface.causal_lm import bare
+from murmura.swarm.huggingface.frozen import freeze, operand
+from murmura.swarm.huggingface.grouped import grouped_product
+from murmura.swarm.huggingface.loading import Target
+from murmura.swarm.huggingface.text_model import open_folder
+from testkit.swarm.data.corpus.runs import faq, new, pairs, write_rows
+from testkit.swarm.huggingface.experts import mixture, trained
+from testkit.swarm.huggingface.folders import SIZES, make_folder
+from testkit.swarm.staged_steps import step_of, tuned_stages, with_table
+from tests.devices.card import CARD, SETTING
+
+CPU = torch.device("cpu")
+PASCAL, T4, AMPERE = (6, 1), (7, 5), (8, 0)
+TOKENS = torch.tensor([[3] * 30 + [5, 7, 9, 5]])
+"""They load the experts unevenly."""
+TRIALS = gpu_trials.float16_products, gpu_trials.fused_norms, gpu_trials.batched_experts
+
+
+@pytest.fixture(autouse=True)
+def small_products_count(monkeypatch):
+    monkeypatch.setattr(gpu_layers, "_SCALED_WORK_MIN", -1e9)
+    monkeypatch.setattr(expert_batches, "GPU_WIDENED_ELEMENTS", 40_000)
+
+
+def results(network, device):
+    if device != CPU:
+        gpu_layers.adapt_layers(network.to(device), lambda: True)
+    with precision(device):
+        logits = network(TOKENS.to(device)).logits.float()
+    parts = torch.autograd.grad(logits.square().mean(), trained(network))
+    return logits.detach().cpu(), torch.cat([part.cpu().flatten() for part in parts])
+
+
+@pytest.mark.parametrize(("capability", "error"), [(PASCAL, 1e-4), (T4, 0.01), (AMPERE, 0.1)])
+@pytest.mark.parametrize(
+    ("kind", "bits", "rank"), [("qwen3_moe", 32, 0), ("qwen3_moe", 4, 4), ("gpt_oss", 16, 4)]
+)
+def test_batched_experts(card, kind, bits, rank, capability, error):
+    card.capability = capability
+    found, expected = (results(mixture(kind, bits=bits, rank=rank), on) for on in (CARD, CPU))
+    assert relative_error(found, expected) < error
+    assert all(gpu_trials.works(trial, CARD) for trial in TRIALS)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("family", gpu_layers.FUSED_FAMILIES)
+def test_fused_norms(card, family):
+    def built():
+        sizes = {"num_hidden_layers": 1, "num_local_experts": 2, "num_experts_per_tok": 2}
+        network = bare(getattr(transformers, f"{family}Config")(**SIZES | sizes))
+        for name, weight in network.named_parameters():
+            if "norm" in name:
+                weight.requires_grad_(False).copy_(torch.linspace(0.5, 2, len(weight)))
+        return network
+
+    card.capability = AMPERE
+    network = built()
+    assert relative_error(results(network, CARD), results(built(), CPU)) < 0.05
+    assert "forward" in vars(network.model.layers[0].input_layernorm)
+
+
+@pytest.mark.parametrize("size", [1e-12, 1.0, 1e8])
+def test_float16_products_keep_their_precision_at_any_size(card, size):
+    def passes(linear, device):
+        x, weight, gradient = torch.randn(3, 32, 32, generator=torch.Generator().manual_seed(0))
+        x[0] *= 1e3
+        x[1] = 0
+        inputs = [each.to(device).requires_grad_() for each in (size * x, weight)]
+        y = linear(*inputs)
+        found = y.detach()[1:], *torch.autograd.grad(y, inputs, size * gradient.to(device))
+        return [each.cpu().double() for each in found]
+
+    expected = passes(torch.nn.functional.linear, CPU)
+    assert relative_error(passes(float16_linear, CARD), expected) < 2e-3
+
+
+@pytest.mark.parametrize(("peak", "is_stored"), [(1.0, True), (1e6, False), (1e-6, False)])
+def test_weights_are_stored_in_float16_only_within_its_range(card, peak, is_stored):
+    weight = freeze(torch.full((2, 2), peak), 16).to(CARD)
+    weight.prepare_for(torch.float16)
+    assert (operand(weight, torch.float16) is weight.stored) == is_stored
+
+
+@pytest.mark.parametrize(
+    ("rows", "capability", "error"), [(faq, T4, 0.01), (faq, AMPERE, 0.1), (pairs, AMPERE, 0.02)]
+)
+def test_packed_stages(card, tmp_path, rows, capability, error):
+    model = make_folder(tmp_path / "model", num_hidden_layers=2, max_position_embeddings=128)
+    data = write_rows(tmp_path / "rows.jsonl", rows(8))
+    run = new(data, model, rank=2, base_bits=16, stages=2, batch=2, rehearse=False)
+    run = with_table(run, activations="exact")
+    card.capability = capability
+    loss, gradient = step_of(tuned_stages(with_table(run, packed=True, microbatches=1), SETTING))
+    expected_loss, expected = step_of(tuned_stages(run))
+    assert loss == pytest.approx(expected_loss, rel=error)
+    assert 1e-5 < relative_error([gradient], [expected]) < error  # float32 would be closer
+
+
+@pytest.mark.parametrize("fault", [lambda x, *_: 2 * x * _[1], lambda x, *_: x.view(7)])
+def test_an_operation_that_fails_its_trial_is_not_used(card, monkeypatch, caplog, fault):
+    monkeypatch.setattr(torch.nn.functional, "rms_norm", fault)
+    found, expected = (results(mixture(bits=16, rank=4), on) for on in (CARD, CPU))
+    assert relative_error(found, expected) < 1e-4
+    assert "more slowly, without fused norms" in caplog.text
+
+
+def test_a_small_model_is_not_rounded_again_for_each_token(card, tmp_path):
+    card.capability = AMPERE
+    module = open_folder(make_folder(tmp_path), target=Target(SETTING)).module
+    weights = [operand(each.weight, torch.bfloat16) for each in gpu_layers.base_layers(module)]
+    assert {weight.dtype for weight in weights} == {torch.bfloat16}
+    with torch.no_grad(), precision(CARD):
+        logits = module(TOKENS.to(CARD)).float().cpu()
+        assert relative_error([logits], [open_folder(tmp_path).module(TOKENS)]) < 0.05
+
+
+def test_a_grouped_product_gets_aligned_weights(card, monkeypatch):
+    monkeypatch.setattr("transformers.integrations.moe._grouped_mm", lambda rows, stack, _: stack)
+    stack = torch.ones(33).to(CARD)[1:].view(2, 4, 4)
+    assert grouped_product(stack[0], stack, None).storage_offset() == 0
