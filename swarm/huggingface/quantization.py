@@ -1,4 +1,4 @@
-"""Block formats for frozen matrices: int8, and QLoRA's NF4 (arXiv:2305.14314) from bitsandbytes.
+"""Block formats for frozen matrices: int8, and QLoRA's NF4 in the layout of bitsandbytes.
 
 Each block of 64 values in a row has one scale, so any range of rows can be decoded by itself.
 """
@@ -12,12 +12,13 @@ import torch
 from torch import Tensor
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.hosting.progress import advance
+from murmura.swarm.hosting import device
+from murmura.swarm.huggingface import nf4
+from murmura.swarm.huggingface.conversion import Conversion
 from murmura.swarm.model_files.offline import offline
 
 BLOCK: Final = 64
 _INT8_MAX: Final = 127
-_SPAN_ELEMENTS: Final = 1 << 20
 
 
 @functools.cache
@@ -36,26 +37,35 @@ def bitsandbytes() -> Any:
 
 def quantize(rows: Tensor, bits: int) -> tuple[Tensor, Tensor]:
     """Return the codes and scales of a matrix. NF4 codes are uint8, with two values in each."""
-    blocks = rows.float().reshape(-1, BLOCK)
+    blocks = rows.float().contiguous().view(len(rows), -1, BLOCK)
+    scales = blocks.abs().amax(dim=2, keepdim=True)
     if bits == 4:
-        codes, state = bitsandbytes().quantize_4bit(blocks, blocksize=BLOCK, quant_type="nf4")
-        scales = state.absmax
+        codes = nf4.encode(blocks, scales)
     else:
-        scales = blocks.abs().amax(dim=1, keepdim=True)
         codes = (blocks / scales).nan_to_num_().mul_(_INT8_MAX).round_().to(torch.int8)
     # A scale is one of the values, so their own type holds it exactly.
-    return codes.view(len(rows), -1), scales.to(rows.dtype).view(len(rows), -1)
+    return codes.flatten(1), scales.to(rows.dtype).flatten(1)
 
 
 def quantize_matrix(rows: Tensor, bits: int) -> tuple[Tensor, Tensor]:
-    """Like `quantize`, a few rows at a time."""
+    """Like `quantize`, a few rows at a time, and on the GPU if there is one. Raises DataError."""
+    if bits == 4:
+        bitsandbytes()  # decoding needs it, so fail before the first step
     codes, scales = (row.new_empty(len(rows), row.size(1)) for row in quantize(rows[:1], bits))
-    count = max(1, _SPAN_ELEMENTS // rows.size(1))
-    for start in range(0, len(rows), count):
-        advance()
-        span = slice(start, start + count)
-        codes[span], scales[span] = quantize(rows[span], bits)
+    _conversion(bits).write([codes, scales], sources=[rows])
     return codes, scales
+
+
+@functools.cache
+def _conversion(bits: int) -> Conversion:
+    return Conversion(f"{bits}-bit quantization", functools.partial(quantize, bits=bits), _trial)
+
+
+def _trial() -> list[Tensor]:
+    """Return blocks with values halfway between two codes, and scales from zero to large."""
+    halves = torch.linspace(-_INT8_MAX, _INT8_MAX - 1, BLOCK).round() + 0.5
+    block = torch.cat([torch.ones(1), nf4.bounds(), halves / _INT8_MAX])[:BLOCK]
+    return [torch.logspace(-46, 38, 2048)[:, None] * block]
 
 
 def dequantize(codes: Tensor, scales: Tensor, dtype: torch.dtype) -> Tensor:
@@ -63,8 +73,10 @@ def dequantize(codes: Tensor, scales: Tensor, dtype: torch.dtype) -> Tensor:
     shape = (*scales.shape[:-1], scales.size(-1) * BLOCK)
     factors = scales.float().reshape(-1)
     if codes.dtype == torch.int8:
-        blocks = codes.float().reshape(-1, BLOCK).mul_(factors[:, None] / _INT8_MAX)
-        return blocks.to(dtype).view(shape)
+        blocks, steps = codes.reshape(-1, BLOCK), factors[:, None] / _INT8_MAX
+        if codes.device.type == device.ACCELERATOR:  # one kernel, which converts in registers
+            return torch.mul(blocks, steps, out=torch.empty_like(blocks, dtype=dtype)).view(shape)
+        return blocks.float().mul_(steps).to(dtype).view(shape)
     library = bitsandbytes()
     state = library.QuantState(factors, shape, blocksize=BLOCK, quant_type="nf4", dtype=dtype)
     values: Tensor = library.dequantize_4bit(codes.reshape(-1, 1), state)

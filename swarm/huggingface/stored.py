@@ -1,36 +1,26 @@
-"""Reads a checkpoint's tensors by their stored names, and widens quantized ones to bfloat16.
-
-The converters of `transformers` need several times their result's memory, so they receive a few rows
-at a time.
-"""
+"""Reads a checkpoint's tensors by their stored names, and widens quantized ones to bfloat16."""
 
 from __future__ import annotations
 
-import functools
-import itertools
 import math
 import zlib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final
 
 import torch
 from safetensors import SafetensorError
 from safetensors.torch import load_file
-from torch import Tensor, nn
+from torch import Tensor
 
 from murmura.protocols.shown import shown
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.progress import advance, check_interrupt
+from murmura.swarm.huggingface.widening import widen_fp8, widen_mxfp4
 from murmura.swarm.model_files.folder import CONFIG, read_json
 from murmura.swarm.model_files.formats import ADVICE, FLOATS, Entry, Format, is_supported
-from murmura.swarm.model_files.offline import offline
 from murmura.swarm.state.tensor_file import TensorReader
-
-_MXFP4_ROWS: Final = 96
-"""Widened at once: few enough to stay in the CPU's cache."""
 
 
 class StoredTensors:
@@ -69,12 +59,9 @@ class StoredTensors:
             codes_key, scales_key = entry.parts
             codes = self._files[codes_key].read_as(codes_key, torch.uint8)
             scales = self._files[scales_key].read(scales_key)
-        values = torch.empty(entry.shape, dtype=torch.bfloat16)
         if self._format.method == "mxfp4":
-            _widen_mxfp4(values, codes=codes, scales=scales)
-        else:
-            _widen_fp8(values, self._format.block_in(entry.shape), codes=codes, scales=scales)
-        return values
+            return widen_mxfp4(codes=codes, scales=scales)
+        return widen_fp8(self._format.block_in(entry.shape), codes=codes, scales=scales)
 
     def read_all(self) -> dict[str, Tensor]:
         """Return all supported tensors. Those that need no widening are memory-mapped."""
@@ -99,7 +86,7 @@ class StoredTensors:
             return all(map(bytes.__eq__, *(self._files[key].chunks(key) for key in keys)))
 
     def checksum(self, keys: Iterable[str]) -> int:
-        """Return a CRC of the stored bytes, which takes far less time than widening them."""
+        """Return a CRC of the stored bytes, which takes less time than widening them."""
         value = 0
         for part in (part for key in keys for part in self.entries[key].parts or [key]):
             with reading(self._folder):
@@ -124,41 +111,3 @@ def reading(folder: Path) -> Iterator[None]:
         yield
     except (SafetensorError, OSError) as error:
         raise DataError(f"the weights in {folder} cannot be read: {error}") from error
-
-
-def _widen_mxfp4(values: Tensor, *, codes: Tensor, scales: Tensor) -> None:
-    for expert, row in itertools.product(range(len(codes)), range(0, codes.size(1), _MXFP4_ROWS)):
-        advance()
-        rows = slice(row, row + _MXFP4_ROWS)
-        band = (expert, None, rows)
-        values[expert, :, rows] = _mxfp4_converter()(codes[band], scales[band])[0]  # transposes
-
-
-def _widen_fp8(values: Tensor, block: tuple[int, int], *, codes: Tensor, scales: Tensor) -> None:
-    """The library assumes blocks of equal size, so the last one of each row is padded."""
-    height, width = block
-    rows, columns = values.shape[-2:]
-    values, codes = values.view(-1, rows, columns), codes.view(-1, rows, columns)
-    scales = scales.float().view(len(values), math.ceil(rows / height), 1, -1)
-    for matrix, row in itertools.product(range(len(values)), range(0, rows, height)):
-        advance()
-        band = (matrix, slice(row, row + height))
-        padded = nn.functional.pad(codes[band], (0, -columns % width)).view(torch.float8_e4m3fn)
-        parts = {"weight": padded, "weight_scale_inv": scales[matrix, row // height]}
-        values[band] = _fp8_converter()(parts)["weight"][:, :columns]
-
-
-@functools.cache
-@offline()
-def _mxfp4_converter() -> Any:
-    from transformers.integrations.mxfp4 import convert_moe_packed_tensors
-
-    return convert_moe_packed_tensors
-
-
-@functools.cache
-@offline()
-def _fp8_converter() -> Any:
-    from transformers.integrations.finegrained_fp8 import Fp8Dequantize
-
-    return Fp8Dequantize(None).convert

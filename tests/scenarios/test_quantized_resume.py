@@ -25,7 +25,9 @@ def test_only_a_first_start_or_pruning_makes_a_node_quantize(mode, members):
     )
 
     async def scenario(world):
-        quantize = mock.patch.object(frozen, "quantize", wraps=frozen.quantize).start()
+        quantize = mock.patch.object(
+            frozen, "quantize_matrix", wraps=frozen.quantize_matrix
+        ).start()
         step = 0
 
         async def trains_after_quantizing():

@@ -31,7 +31,7 @@ EXPECTED = frozen.freeze(WEIGHT, 8).widened()
 @pytest.fixture
 def quantize(monkeypatch):
     monkeypatch.setattr(weight_cache, "_RESERVE_BYTES", 1000)
-    monkeypatch.setattr(frozen, "quantize", counted := Mock(wraps=frozen.quantize))
+    monkeypatch.setattr(frozen, "quantize_matrix", counted := Mock(wraps=frozen.quantize_matrix))
     return counted
 
 
@@ -53,7 +53,7 @@ def test_a_second_load_quantizes_nothing(tmp_path, quantize, bits, cut):
 
 
 def test_a_weight_is_widened_again_only_if_its_source_has_changed(tmp_path, quantize, monkeypatch):
-    monkeypatch.setattr(stored, "_widen_mxfp4", widen := Mock(wraps=stored._widen_mxfp4))
+    monkeypatch.setattr(stored, "widen_mxfp4", widen := Mock(wraps=stored.widen_mxfp4))
     folder = make_mxfp4(tmp_path / "model", hidden_size=64)
     spec = replace(describe(folder, rank=2, files=2)[0], base_bits=8)
     with caching(spec.folder, tmp_path / QUANTIZED):
