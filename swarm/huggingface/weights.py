@@ -13,6 +13,7 @@ import torch
 from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.load_progress import loading
 from murmura.swarm.huggingface.frozen import freeze, widened
 from murmura.swarm.huggingface.stored import StoredTensors
 from murmura.swarm.huggingface.weight_cache import WeightCache, checksum
@@ -179,21 +180,24 @@ def fill(
       frozen_bits: the most bits that a weight keeps; with None, all are trainable float32.
       place: converts or moves each frozen weight before the next is read.
     """
+
+    def read(name: str) -> nn.Parameter:
+        if frozen_bits is None:
+            return nn.Parameter(weights[name].float())
+        frozen = _frozen(weights, name, bits_of(network, name, frozen_bits), cache)
+        return nn.Parameter(place(frozen) if place else frozen, requires_grad=False)
+
     loaded: dict[int, nn.Parameter] = {}
-    for name, old in network.state_dict(keep_vars=True).items():
-        if not isinstance(old, nn.Parameter):
-            old.copy_(weights[name])
-            continue
-        path, _, attribute = name.rpartition(".")
-        owner = network.get_submodule(path)
-        if id(old) in loaded:
-            pass
-        elif frozen_bits is None:
-            loaded[id(old)] = nn.Parameter(weights[name].float())
-        else:
-            frozen = _frozen(weights, name, bits_of(network, name, frozen_bits), cache)
-            loaded[id(old)] = nn.Parameter(place(frozen) if place else frozen, requires_grad=False)
-        setattr(owner, attribute, loaded[id(old)])
+    with loading(sum(parameter.numel() for parameter in network.parameters())) as load:
+        for name, old in network.state_dict(keep_vars=True).items():
+            if not isinstance(old, nn.Parameter):
+                old.copy_(weights[name])
+                continue
+            if id(old) not in loaded:
+                loaded[id(old)] = read(name)
+                load.done += old.numel()
+            path, _, attribute = name.rpartition(".")
+            setattr(network.get_submodule(path), attribute, loaded[id(old)])
 
 
 def _frozen(weights: Tensors, name: str, bits: int, cache: WeightCache | None) -> Tensor:

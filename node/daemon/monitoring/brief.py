@@ -35,11 +35,13 @@ from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.overfitting import Overfitting
 from murmura.protocols.shown import counted, duration, shown
+from murmura.swarm.hosting.load_progress import loaded_share
 
 log = logging.getLogger(__name__)
 
 _REDRAW_S: Final = 1.0
 _BAR_CELLS: Final = 12
+_ABOVE_LOADING: Final = ("training", LifecycleState.DRAINING, LifecycleState.PAUSED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -159,7 +161,7 @@ class Brief:
                     self.screen.say(f"{further}.")
                 elif told and view.members.others:
                     self.screen.say("Connected again. This node continues from the furthest model.")
-                line = complete_hints(progress_bar(view))
+                line = complete_hints(progress_bar(view, loaded_share()))
                 self.screen.show_status(line)
                 if not self.screen.redraws and line != printed and trio.current_time() >= due_s:
                     self.screen.say(printed := line)
@@ -168,8 +170,15 @@ class Brief:
             self.screen.show_status("")
 
 
-def progress_bar(view: StatusView) -> str:
-    """Return the bar, with the most useful facts first: a narrow terminal cuts the line."""
+def progress_bar(view: StatusView, loaded: float | None = None) -> str:
+    """Return the bar, with the most useful facts first: a narrow terminal cuts the line.
+
+    Args:
+      loaded: the progress of a model that is loading. One for an audit does not replace the steps.
+    """
+    if loaded is not None and view.activity.word not in _ABOVE_LOADING:
+        filled = "#" * int(_BAR_CELLS * loaded)
+        return f"[{filled:-<{_BAR_CELLS}}] loading the model, {loaded:.0%}"
     steps = view.figures.steps
     step = min(view.figures.step or 0, steps or 0)
     filled = "#" * (_BAR_CELLS * step // (steps or 1))

@@ -135,6 +135,13 @@ def test_the_progress_bar_counts_only_known_steps(step, count) -> None:
     assert progress_bar(view).endswith(f"] {count}no peer for 31 s")
 
 
+def test_the_progress_bar_shows_a_load_unless_the_node_trains() -> None:
+    view = view_of(STATUS)
+    assert progress_bar(view, 0.25) == "[###---------] loading the model, 25%"
+    view = replace(view, activity=replace(view.activity, word="training"))
+    assert progress_bar(view, 0.25) == progress_bar(view)
+
+
 def test_details_omit_empty_values_and_keep_zeros() -> None:
     report = copy.deepcopy(STATUS)
     report["services"]["new"] = {"up": True, "restarts": 0, "a": "", "b": [], "c": 0, "d": False}
