@@ -7,9 +7,11 @@ from pathlib import Path
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.hub_model import HubModel, IncompleteModelError
+from murmura.swarm.hub.cache import snapshot_folder
 from murmura.swarm.hub.client import HubClient
 from murmura.swarm.hub.errors import HubError
 from murmura.swarm.huggingface.hub import cached_after, download, find_revision
+from murmura.swarm.model_files.early_hashes import hashing_on_arrival
 from murmura.swarm.model_files.folder import SMALL_FILES, SPARSE_SUFFIX, weight_files
 
 
@@ -23,8 +25,10 @@ def download_model(name: str, client: HubClient) -> Path:
         raise
     except (HubError, OSError) as error:
         return cached_after(error, name)
-    names = (path.name.removesuffix(SPARSE_SUFFIX) for path in weights)
-    return download(name, patterns=(*SMALL_FILES, *names), client=client)
+    names = [path.name.removesuffix(SPARSE_SUFFIX) for path in weights]
+    folder = snapshot_folder(model.repository)
+    with hashing_on_arrival([] if cached else [folder / each for each in names]):
+        return download(name, patterns=(*SMALL_FILES, *names), client=client)
 
 
 def _checked_weights(model: HubModel) -> list[Path]:
