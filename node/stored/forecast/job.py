@@ -6,6 +6,7 @@ import math
 from typing import Final
 
 from murmura.node.modes import info_of
+from murmura.node.stored.forecast.hardware import FLOPS_PER_CORE, FlopRate, Hardware
 from murmura.protocols.evidence import ROWS_MIN
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
@@ -17,7 +18,15 @@ _PROGRAM_S: Final = 8.0
 _LIBRARIES_S: Final = 12.0
 """What the Hugging Face libraries add to that."""
 _PARAMETERS_PER_S: Final = 1e8
-"""Hashing and loading a model that is on the disk already."""
+"""Hashing and loading a model that is on the disk already.
+
+A run does not say whether its files are MXFP4 or FP8. Those save about as much hashing as widening adds.
+"""
+_QUANTIZED_PER_CORE_S: Final = {4: 7e7, 8: 2e8}
+"""Parameters, by `base_bits`. Measured with `benchmarks.loading`."""
+_QUANTIZED_PER_S_MAX: Final = 7e8
+"""Assumed for a GPU or many cores, which wait for copies and for the cache's checksums."""
+_ASSUMED_CORES: Final = 4
 _GROUP_S: Final = 8.0
 """Members find each other, and agree on the end."""
 _ANSWER_TOKENS: Final = 64
@@ -26,9 +35,13 @@ _DECODING_COST: Final = 2.0
 """Of a generated token, relative to one that is read."""
 
 
-def job_seconds(run: RunSpec, training_s: float, nodes: int = 1) -> float:
+def job_seconds(
+    run: RunSpec, training_s: float, nodes: int = 1, hardware: Hardware | None = None
+) -> float:
     """Return the time from `murmura new` to the exit, without downloads, given that of the steps."""
-    return _fixed_seconds(run, nodes) + training_s + watching_seconds(run, training_s, nodes)
+    return (
+        _fixed_seconds(run, nodes, hardware) + training_s + watching_seconds(run, training_s, nodes)
+    )
 
 
 def watching_seconds(run: RunSpec, training_s: float, nodes: int = 1) -> float:
@@ -41,12 +54,22 @@ def watching_seconds(run: RunSpec, training_s: float, nodes: int = 1) -> float:
     return share * training_s + (score_s if run.has_conversations else 0.0)
 
 
-def _fixed_seconds(run: RunSpec, nodes: int) -> float:
+def _fixed_seconds(run: RunSpec, nodes: int, hardware: Hardware | None) -> float:
     seconds = _PROGRAM_S + (_GROUP_S if nodes > 1 else 0.0)
     if run.model.directory and (model := run.model.transformer):
         parts = max(1, info_of(run.mode).stages(run))
         seconds += _LIBRARIES_S + model.parameters / parts / _PARAMETERS_PER_S
+        if per_core := _QUANTIZED_PER_CORE_S.get(model.base_bits):
+            rate = min(per_core * _equivalent_cores(hardware), _QUANTIZED_PER_S_MAX)
+            seconds += model.parameters / parts / rate
     return seconds
+
+
+def _equivalent_cores(hardware: Hardware | None) -> float:
+    """Return the speed of the slowest machine, in CPU cores."""
+    if hardware is None or not isinstance(hardware.compute, FlopRate):
+        return _ASSUMED_CORES
+    return min(hardware.compute.flops) / FLOPS_PER_CORE
 
 
 def _evidence_share(run: RunSpec, nodes: int) -> float:

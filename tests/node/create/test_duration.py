@@ -76,6 +76,18 @@ def test_validation_keeps_a_curve_within_its_share_at_every_length(rows, held_ou
     assert (points + repeats) * training.evaluation_samples / 2 <= 0.07 * rows
 
 
+def test_the_forecast_counts_quantization_on_the_cores_or_the_gpu():
+    run, _ = tuning(100)
+
+    def start_s(bits, compute):
+        model = replace(run.model, parameters=8 * 10**9, base_bits=bits)
+        return job_seconds(replace(run, model=model), 0, hardware=Hardware(compute))
+
+    one, four, gpu = FlopRate.of_cpu(1), FlopRate.of_cpu(4), FlopRate.of_gpu()
+    assert start_s(4, one) > start_s(8, one) > start_s(16, one) == start_s(16, gpu)
+    assert start_s(4, one) > start_s(4, four) > start_s(4, gpu) > start_s(16, gpu)
+
+
 def test_the_forecast_counts_the_validation_that_a_run_file_asks_for():
     run, _ = tuning(100)
     often, never = (
