@@ -92,7 +92,7 @@ def _costs(run: RunSpec, config: NodeConfig, storage: Storage) -> Iterator[str]:
     if info.estimator and run.model.transformer:
         nodes = max(2, info.nodes_to_start(run))
         hardware = Hardware.of_node(config)
-        seconds = job_seconds(run, estimate(run, hardware, nodes).seconds, nodes)
+        seconds = job_seconds(run, estimate(run, hardware, nodes).seconds, nodes, hardware)
         yield f"Time: about {duration(seconds)} in all, on {nodes} machines like this one."
         yield f"Traffic: {traffic_summary(run, hardware, nodes)}."
     if run.has_own_data and config.train:

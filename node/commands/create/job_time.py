@@ -71,7 +71,7 @@ def whole_job_seconds(run: RunSpec, hardware: Hardware, nodes: int) -> float:
         training_s = estimate(run, hardware, nodes).seconds
     else:
         training_s = run.training.steps * hardware.speed(run).step_s(run.training.batch)
-    return job_seconds(run, training_s, nodes)
+    return job_seconds(run, training_s, nodes, hardware)
 
 
 def _in_group(run: RunSpec, hardware: Hardware, nodes: int) -> str:
@@ -99,7 +99,7 @@ def _second_machine_advice(run: RunSpec, hardware: Hardware, found: Findings) ->
 def _second_machine_helps(run: RunSpec, hardware: Hardware) -> bool:
     """Compare the times of whole jobs that reach the same loss."""
     alone = plan_for(run, hardware, 1)
-    shared_s = job_seconds(run, alone.seconds / plan_for(run, hardware, 2).gain, 2)
+    shared_s = job_seconds(run, alone.seconds / plan_for(run, hardware, 2).gain, 2, hardware)
     return alone.job_seconds >= _HELPFUL_GAIN * shared_s
 
 

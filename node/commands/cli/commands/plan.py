@@ -27,7 +27,7 @@ from murmura.node.modes import info_of
 from murmura.node.stored.forecast.cards import card_named
 from murmura.node.stored.forecast.comparison import Planned, best_plan, plans
 from murmura.node.stored.forecast.equivalents import caveats
-from murmura.node.stored.forecast.hardware import FlopRate, SampleRate, expected_members
+from murmura.node.stored.forecast.hardware import FlopRate, Hardware, SampleRate, expected_members
 from murmura.node.stored.forecast.job import job_seconds
 from murmura.node.stored.forecast.stated import StatedMachines
 from murmura.protocols.run.traits import Feature, traits_of
@@ -176,7 +176,7 @@ def command(
         print_json(head | asdict(planned) | tail)
         return exit_codes.OK
     click.echo(f"{one}, with the whole model: {planned.alone_samples_per_second:,.1f} samples/s")
-    for line in _lines(planned, run, nodes, upload):
+    for line in _lines(planned, run, nodes, upload, Hardware(compute) if compute else None):
         click.echo(shown(line))
     return exit_codes.OK
 
@@ -215,7 +215,9 @@ def _stated_speed(
     return rate, f"one machine at {tokens_per_second:,} tokens/s"
 
 
-def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterator[str]:
+def _lines(
+    planned: Planned, run: RunSpec, nodes: int, upload: float, hardware: Hardware | None
+) -> Iterator[str]:
     """Yield the table of modes, and the advice that follows from it."""
     yield f"{nodes} such machines, each with {upload * 8 / 1e6:g} Mbit/s upload bandwidth:"
     yield f"{'':<12}{'samples/s':>12}{'throughput':>11}{'speedup':>9}{'total time':>16}{'memory':>11}{'upload/day':>13}"
@@ -250,7 +252,7 @@ def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterato
     yield from (f"Not compared with the mode {reason}" for reason in planned.impossible)
     yield from _recommendation(planned, run)
     if planned.scaling:
-        yield from _scaling_lines(planned, run)
+        yield from _scaling_lines(planned, run, hardware)
 
 
 def _recommendation(planned: Planned, run: RunSpec) -> Iterator[str]:
@@ -273,7 +275,7 @@ def _recommendation(planned: Planned, run: RunSpec) -> Iterator[str]:
         yield f"One machine alone would be faster than {' and '.join(slower)}, if it can hold the model."
 
 
-def _scaling_lines(planned: Planned, run: RunSpec) -> Iterator[str]:
+def _scaling_lines(planned: Planned, run: RunSpec, hardware: Hardware | None) -> Iterator[str]:
     yield ""
     yield "The machines of this run share its tokens, and more machines end at a higher loss."
     yield "Speedup includes that cost."
@@ -283,7 +285,7 @@ def _scaling_lines(planned: Planned, run: RunSpec) -> Iterator[str]:
     )
     for row in planned.scaling:
         idle = row.nodes - row.active_nodes
-        total_s = job_seconds(run, row.seconds, row.active_nodes)
+        total_s = job_seconds(run, row.seconds, row.active_nodes, hardware)
         join = "-" if row.join_seconds is None else duration(row.join_seconds)
         yield (
             f"{row.nodes:<12}{row.samples_per_second:>12,.1f}{row.speedup:>10.1f}x"
