@@ -6,7 +6,7 @@ from typing import Final
 
 from benchmarks.gpu_cost.steps import Figures
 from murmura.node.stored.forecast.cards import card_named
-from murmura.node.stored.forecast.hardware import FlopRate
+from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.forecast.job import job_seconds
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
@@ -37,11 +37,12 @@ def pipeline_hours(run: RunSpec, traced: Figures) -> Figures:
     step = step_time(run, stages, [1e3 * traced["rows"] / traced["ms"]] * stages, _LINK_BYTES_S)
     steps = run.training.steps
     training_s = steps * step.seconds
+    job_s = job_seconds(run, training_s, stages, Hardware(FlopRate.of_gpu()))
     parts_s = {
         "download": 2 * model.parameters / stages / _LINK_BYTES_S,
         "passes_and_transfers": training_s,
         "optimizer": steps * trained_parameters(model, stage_cut(run, 1)) / _UPDATED_PER_S,
-        "loading_scoring_and_export": job_seconds(run, training_s, stages) - training_s,
+        "loading_scoring_and_export": job_s - training_s,
     }
     parts_s["total"] = sum(parts_s.values())
     hours = {name: round(seconds / 3600, 2) for name, seconds in parts_s.items()}

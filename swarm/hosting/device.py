@@ -33,6 +33,7 @@ _NO_TENSOR_CORES: Final = re.compile(r"GTX 16|\bMX\d|\bT\d{3}")
 """The smaller Turing chips, such as the GTX 1660, MX450 and T1000."""
 ERROR_MAX: Final = 0.05
 """Relative to the CPU's result. Rounding to bfloat16 causes about a tenth of this."""
+_LARGE_ELEMENTS: Final = 1 << 22
 _LAUNCH_S: Final = 0.002
 """Per layer: about 200 kernels in both directions, at an assumed 10 microseconds each."""
 
@@ -321,6 +322,11 @@ def tensor_core_dtype(device: torch.device) -> torch.dtype | None:
     if _generation(device) >= _BFLOAT16_CAPABILITY:
         return torch.bfloat16
     return torch.float16 if needs_float16(device) else None
+
+
+def is_large(activations: Tensor, growth: float = 1.0) -> bool:
+    """Tell whether a GPU takes longer for a layer on these than its host takes to launch it."""
+    return not activations.is_cpu and growth * activations.numel() >= _LARGE_ELEMENTS
 
 
 def has_grouped_product(device: torch.device) -> bool:

@@ -8,7 +8,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from murmura.swarm.hosting.device import autocast_dtype
+from murmura.swarm.hosting.device import autocast_dtype, is_large
 
 
 def fuse_adapters(network: nn.Module) -> None:
@@ -25,11 +25,33 @@ def _adapted(layer: Any, x: Tensor) -> Tensor:
         return type(layer).forward(layer, x)  # type: ignore[no-any-return]
     (name,) = layer.active_adapters
     rows = x.reshape(-1, x.size(-1)).to(autocast_dtype(x.device) or x.dtype)
-    y: Tensor = layer.base_layer(rows)
-    narrow = layer.lora_A[name](rows) * layer.scaling[name]
+    if rows.requires_grad and is_large(rows):
+        rows, narrow = _Branch.apply(rows, layer.lora_A[name].weight.to(rows.dtype))  # type: ignore[no-untyped-call]
+        y: Tensor = layer.base_layer(rows)
+    else:
+        y = layer.base_layer(rows)
+        narrow = layer.lora_A[name](rows)
+    narrow = narrow * layer.scaling[name]
     if y._base is not None:  # modifying a view would make the backward pass copy it
         y = y.clone()
     return y.addmm_(narrow, layer.lora_B[name].weight.T.to(y.dtype)).view(*x.shape[:-1], -1)
+
+
+class _Branch(torch.autograd.Function):
+    """Returns the rows for the base layer, and their product with an adapter's first matrix.
+
+    Only the base layer uses those rows, so the adapter's gradient can be added to theirs in place.
+    """
+
+    @staticmethod
+    def forward(ctx: Any, rows: Tensor, weight: Tensor) -> tuple[Tensor, Tensor]:
+        ctx.save_for_backward(rows, weight)
+        return rows.view_as(rows), rows @ weight.T
+
+    @staticmethod
+    def backward(ctx: Any, of_rows: Tensor, of_product: Tensor) -> tuple[Tensor, Tensor]:
+        rows, weight = ctx.saved_tensors
+        return of_rows.addmm_(of_product, weight), of_product.T @ rows
 
 
 class _CrossEntropy(torch.autograd.Function):

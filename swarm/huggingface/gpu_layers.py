@@ -12,8 +12,9 @@ from typing import Any, Final
 import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
+from torch.utils.checkpoint import checkpoint
 
-from murmura.swarm.hosting.device import autocast_dtype, device_of, tensor_core_dtype
+from murmura.swarm.hosting.device import autocast_dtype, device_of, is_large, tensor_core_dtype
 from murmura.swarm.hosting.scaled_rows import ROWS_MAX, float16_linear
 from murmura.swarm.huggingface import gpu_trials
 from murmura.swarm.huggingface.experts import batch_experts
@@ -32,7 +33,7 @@ FUSED_FAMILIES: Final = (
     "Qwen3Moe",
     "SmolLM3",
 )
-"""Their norms and rotary embeddings are tested to be the usual ones."""
+"""Their norms, feed-forward blocks and rotary embeddings are tested to be the usual ones."""
 _SCALED_WORK_MIN: Final = 2e8
 """A product of fewer multiplications is done in float32 before its rows would be scaled."""
 _CONVERSION_ROWS: Final = 64
@@ -53,7 +54,7 @@ def adapt_layers(network: Any, may_round: Callable[[], bool]) -> None:
     if gpu_trials.works(gpu_trials.batched_experts, device):
         batch_experts(network, may_round)
     if gpu_trials.works(gpu_trials.fused_norms, device):
-        _fuse_norms(network)
+        _fuse_layers(network)
     if dtype is None:
         return
     for layer in base_layers(network):
@@ -91,8 +92,8 @@ def _repays_scaling(x: Tensor, weight: Tensor) -> bool:
     return is_possible and saved * weight.numel() >= _SCALED_WORK_MIN
 
 
-def _fuse_norms(network: Any) -> None:
-    """Trained norms are left to `torch.compile`."""
+def _fuse_layers(network: Any) -> None:
+    """Trained layers are left to `torch.compile`."""
     layers = [module for name, module in network.named_modules() if ".layers." in name]
     norms = [each for each in layers if _is_usual(each, "RMSNorm")]
     if any(norm.weight.requires_grad for norm in norms):
@@ -102,6 +103,8 @@ def _fuse_norms(network: Any) -> None:
     for module in network.modules():
         if _is_usual(module, "RotaryEmbedding"):
             module.register_forward_hook(lambda _, __, waves: tuple(map(_narrowed, waves)))
+        elif _is_usual(module, "MLP") and hasattr(module, "gate_proj"):
+            module.forward = partial(_gated, module)
 
 
 def _is_usual(module: nn.Module, kind: str) -> bool:
@@ -112,6 +115,21 @@ def _normalized(norm: Any, x: Tensor) -> Tensor:
     with torch.autocast(x.device.type, enabled=False):  # the kernel sums in float32 by itself
         y = F.rms_norm(x, norm.weight.shape, norm.weight.to(x.dtype), norm.variance_epsilon)
     return _narrowed(y)
+
+
+def _gated(mlp: Any, x: Tensor) -> Tensor:
+    """Recomputing the activation function takes little time, and saves a seventh of the memory."""
+
+    def gate(gates: Tensor, values: Tensor) -> Any:
+        return mlp.act_fn(gates) * values
+
+    inputs = mlp.gate_proj(x), mlp.up_proj(x)
+    if torch.is_grad_enabled() and is_large(x):
+        hidden = checkpoint(gate, *inputs, use_reentrant=False, preserve_rng_state=False)
+    else:
+        hidden = gate(*inputs)
+    y: Tensor = mlp.down_proj(hidden)
+    return y
 
 
 def _narrowed(x: Tensor) -> Tensor:

@@ -2,11 +2,13 @@
 
 All layers but attention treat tokens independently, so they can run on the packed row. Attention
 runs on each example separately on a CPU, and on the padded batch on a GPU, where a call costs more
-than the padding. The result equals that of the padded batch.
+than the padding. Large batches are padded in groups of similar length. The
+result equals that of the padded batch.
 """
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Container, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
@@ -14,7 +16,7 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
-from murmura.swarm.hosting.device import send
+from murmura.swarm.hosting.device import is_large, send
 from murmura.swarm.huggingface.attention import SDPA, sdpa
 
 _ATTENTION: Final = "murmura_packed"
@@ -46,26 +48,48 @@ class Padding:
 
     Args:
       kept: (B, T), the positions that the packed row has.
+      by_length: make several batches, in which no row is padded to more than twice its length.
     """
 
-    def __init__(self, kept: Tensor, prefix: int, device: torch.device) -> None:
-        kept = kept[:, : int(kept.any(dim=0).sum())]
+    def __init__(
+        self, kept: Tensor, prefix: int, device: torch.device, *, by_length: bool = False
+    ) -> None:
         sources = kept.flatten().cumsum(0).sub(1).view_as(kept)
         sources[:, :prefix] = torch.arange(prefix)
-        self._shape = kept.shape
-        self._is_dense = bool(kept.all())
-        self._sources = send(sources.flatten(), device)
-        self._places = send(kept.flatten().nonzero().flatten(), device)
+        lengths = prefix + kept[:, prefix:].sum(dim=1)
+        classes = (lengths.max() / lengths).log2().long() * by_length
+        groups = [classes == each for each in sorted(set(classes.tolist()))]
+        self._shapes = [(int(rows.sum()), int(lengths[rows].max())) for rows in groups]
+
+        def in_order(values: Tensor) -> Tensor:
+            parts = zip(groups, self._shapes, strict=True)
+            return torch.cat([values[rows, :length].flatten() for rows, (_, length) in parts])
+
+        sources = in_order(sources)
+        places = in_order(kept).nonzero().flatten()
+        self.growth = len(sources) / len(places)
+        self._is_dense = len(groups) == 1 and len(places) == len(sources)
+        self._sources = send(sources, device)
+        self._places = send(places[sources[places].argsort()], device)
+
+    def groups(self, states: Tensor) -> list[Tensor]:
+        """Map (1, heads, tokens, width) to (B, heads, T, width) for each batch."""
+        tokens = states.squeeze(0).transpose(0, 1)
+        tokens = tokens if self._is_dense else tokens.index_select(0, self._sources)
+        sizes = [rows * length for rows, length in self._shapes]
+        parts = tokens.split_with_sizes(sizes) if len(sizes) > 1 else [tokens]
+        shaped = zip(parts, self._shapes, strict=True)
+        return [part.view(*shape, *part.shape[1:]).transpose(1, 2) for part, shape in shaped]
 
     def pad(self, states: Tensor) -> Tensor:
-        """Map (1, heads, tokens, width) to (B, heads, T, width)."""
-        tokens = states[0].transpose(0, 1)
-        tokens = tokens if self._is_dense else tokens.index_select(0, self._sources)
-        return tokens.view(*self._shape, *tokens.shape[1:]).transpose(1, 2)
+        """Return the only one of the `groups`."""
+        (batch,) = self.groups(states)
+        return batch
 
-    def pack(self, outputs: Tensor) -> Tensor:
-        """Map (B, T, heads, width) to (1, tokens, heads, width)."""
-        tokens = outputs.flatten(0, 1)
+    def pack(self, outputs: Tensor, *further: Tensor) -> Tensor:
+        """Map each batch's (B, T, heads, width) to (1, tokens, heads, width)."""
+        parts = [each.flatten(0, 1) for each in (outputs, *further)]
+        tokens = torch.cat(parts) if further else parts[0]
         return (tokens if self._is_dense else tokens.index_select(0, self._places))[None]
 
 
@@ -90,6 +114,11 @@ class Pack:
         self.positions = send(positions[kept][None], device)
         self.predicts = predicts[kept][None]
         self.padding = None if device.type == "cpu" else Padding(kept, self._prefix, device)
+        self._kept = kept
+
+    @functools.cached_property
+    def by_length(self) -> Padding:
+        return Padding(self._kept, self._prefix, self.tokens.device, by_length=True)
 
     def examples(self, states: Tensor) -> list[Tensor]:
         """Split (1, heads, tokens, width) into whole examples, each with the prefix."""
@@ -130,9 +159,10 @@ def _attend(
     pack: Pack,
     **options: Any,
 ) -> tuple[Tensor, None]:
-    if (padding := pack.padding) is not None:
-        query, key, value = map(padding.pad, (query, key, value))
-        return padding.pack(sdpa(module, query, key, value, None, **options)[0]), None
+    if pack.padding is not None:
+        padding = pack.by_length if is_large(query, pack.padding.growth) else pack.padding
+        groups = zip(*map(padding.groups, (query, key, value)), strict=True)
+        return padding.pack(*(sdpa(module, *each, None, **options)[0] for each in groups)), None
     examples = zip(*map(pack.examples, (query, key, value)), strict=True)
     outputs = [sdpa(module, q, k, v, None, **options)[0] for q, k, v in examples]
     return pack.join(outputs), None

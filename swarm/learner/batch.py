@@ -51,9 +51,8 @@ class ExampleBatch(Batch):
     """Padded examples. A microbatch has examples of similar length, and at least one."""
 
     tokens_max: int
-    """Per microbatch, including padding."""
-    padding_weight: float = 1.0
-    """What a position of padding counts, relative to a token."""
+    """Per microbatch, including padding unless the model packs the rows."""
+    is_packed: bool = False
 
     def costs(self) -> list[int]:
         lengths: list[int] = (self.x != PADDING).sum(dim=1).tolist()
@@ -64,8 +63,10 @@ class ExampleBatch(Batch):
         start = 0
         while start < len(order):
             length = int(lengths[start])
-            totals = (lengths[start:] + self.padding_weight * (length - lengths[start:])).cumsum(0)
-            rows = order[start : start + max(1, int((totals <= self.tokens_max).sum()))][:size]
+            count = self.tokens_max // length
+            if self.is_packed:
+                count = int((lengths[start:].cumsum(0) <= self.tokens_max).sum())
+            rows = order[start : start + max(1, count)][:size]
             yield HostBatch(self.x[rows, :length], self.y[rows, :length])
             start += len(rows)
 

@@ -26,8 +26,6 @@ Result = TypeVar("Result")
 
 _WAITS_S: Final = (0.0, 0.5, 1.0, 2.0)
 """Before further attempts with the least memory. Longer waits would hold up the other members."""
-_ATTENTION_SHARE: Final = 0.2
-"""Of a token's activations. Only attention sees the padding of packed rows."""
 
 
 class Microbatches:
@@ -71,16 +69,15 @@ class Microbatches:
 
     def split(self, batch: Batch) -> Iterator[Batch]:
         size = self._samples_max
-        padding_weight = self._padding_weight(batch)
+        is_packed = self._is_packed(batch)
         if self._tokens_max is not None and isinstance(batch, ExampleBatch):
-            batch = replace(batch, tokens_max=self._tokens_max, padding_weight=padding_weight)
+            batch = replace(batch, tokens_max=self._tokens_max, is_packed=is_packed)
         elif self._tokens_max is not None:
             size = size or max(1, self._tokens_max // batch.x.size(1))
         for part in batch.parts(size):
             self._last_samples = len(part.x)
-            if self._gpu is not None:
-                saved = (1 - padding_weight) * int((part.x == PADDING).sum())
-                self._largest_tokens = max(self._largest_tokens, int(part.x.numel() - saved))
+            tokens = int((part.x != PADDING).sum()) if is_packed else part.x.numel()
+            self._largest_tokens = max(self._largest_tokens, tokens)
             yield part
 
     @contextmanager
@@ -135,12 +132,11 @@ class Microbatches:
         self._set_budget(gpu.budget)
         self._tokens_max = gpu.tokens_max
 
-    def _padding_weight(self, batch: Batch) -> float:
+    def _is_packed(self, batch: Batch) -> bool:
+        """A CPU counts padding even then, because larger microbatches are no faster there."""
         module = self._hosted.module
         may_pack = self._gpu is not None and isinstance(batch, ExampleBatch)
-        if may_pack and isinstance(module, StageModule) and module.packs_rows(batch.x.size(1)):
-            return _ATTENTION_SHARE
-        return 1.0
+        return may_pack and isinstance(module, StageModule) and module.packs_rows(batch.x.size(1))
 
     def _set_budget(self, budget: int | None) -> None:
         self.activation_budget = budget

@@ -97,6 +97,8 @@ class Tracer(TorchDispatchMode):
     def _result(self, op, name, args, kwargs, given):
         is_factory = name in ("zeros", "ones", "full") or name.startswith("new_")
         is_input = name == "_to_copy" and self._copies_values and args[0].is_cpu
+        if name == "aminmax":  # small tensors may hold the undefined values of skipped products
+            return op(args[0].new_ones(1))
         if is_input or name == "any" or not (is_factory or any(map(_is_bulk, given))):
             return op(*args, **kwargs)
         if name in ("equal", "allclose"):

@@ -146,8 +146,8 @@ KINDS: Final = {
         base={"num_hidden_layers": 2},
         layer_s=1.5,
     ),
-    "pipeline, packed": _PIPELINE.with_keys(
-        {"training.batch": 6, "pipeline.microbatches": 2, "pipeline.packed": "true"}
+    "pipeline, packed": replace(_PIPELINE, layer_s=0.5).with_keys(
+        {"training.batch": 4, "pipeline.microbatches": 2, "pipeline.packed": "true"}
     ),
     **_PREFERENCES,
     "moe": _MIXTURE,

@@ -29,6 +29,7 @@ TRIALS = gpu_trials.float16_products, gpu_trials.fused_norms, gpu_trials.batched
 def small_products_count(monkeypatch):
     monkeypatch.setattr(gpu_layers, "_SCALED_WORK_MIN", -1e9)
     monkeypatch.setattr(expert_batches, "GPU_WIDENED_ELEMENTS", 40_000)
+    monkeypatch.setattr("murmura.swarm.hosting.device._LARGE_ELEMENTS", 0)
 
 
 def results(network, device):

@@ -26,6 +26,7 @@ from tests.devices.learners import learner_of
 
 LAYERS = 2
 SHARED_PROMPT = [([3, 4, 5, 6, 7, 8, 9], 5), ([3, 4, 5, 11, 12], 4), ([3, 4, 5, 6, 14, 2], 5)]
+UNEVEN_ROWS = [([3, 4, 5], 2), ([3, 6, 7, 8, 9, 10, 11, 12], 3), ([3, 13, 14, 15], 2)]
 FULL_ROWS = [([3, 4, 5, 6], 1), ([7, 8, 9, 10], 1)]
 
 
@@ -44,9 +45,17 @@ def test_a_step_waits_three_times_however_many_microbatches_it_has(card, tmp_pat
     assert 1 <= card.calls["_fused_adamw_"] <= 2
 
 
-@pytest.mark.parametrize("examples", [SHARED_PROMPT, FULL_ROWS], ids=["padded", "dense"])
+@pytest.mark.parametrize(
+    ("examples", "groups"),
+    [(SHARED_PROMPT, 1), (FULL_ROWS, 1), (UNEVEN_ROWS, 2)],
+    ids=["padded", "dense", "large"],
+)
 @pytest.mark.parametrize("kind", ["llama", "qwen3", "gemma3_text"])
-def test_packed_examples_take_one_attention_call_per_layer(card, monkeypatch, kind, examples):
+def test_packed_examples_take_one_attention_call_per_layer(
+    card, monkeypatch, kind, examples, groups
+):
+    if groups > 1:
+        monkeypatch.setattr("murmura.swarm.hosting.device._LARGE_ELEMENTS", 0)
     config = transformers.CONFIG_MAPPING[kind](
         vocab_size=20,
         hidden_size=16,
@@ -77,7 +86,7 @@ def test_packed_examples_take_one_attention_call_per_layer(card, monkeypatch, ki
 
     monkeypatch.setattr(torch.nn.functional, "scaled_dot_product_attention", counted)
     torch.testing.assert_close(results(NAME), results("cpu"), rtol=1e-3, atol=1e-5)
-    assert (calls.count(CARD.type), calls.count("cpu")) == (LAYERS, LAYERS * len(examples))
+    assert (calls.count(CARD.type), calls.count("cpu")) == (LAYERS * groups, LAYERS * len(examples))
 
 
 @pytest.mark.parametrize("decayed", [0, 7, 20])
