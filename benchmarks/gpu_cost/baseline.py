@@ -39,6 +39,9 @@ def fastest_trl(run: RunSpec, rows: list[list[int]], card: Card) -> Figures:
         optimizer.step()  # allocates its state
         step = partial(_step, trainer, optimizer, examples, tracer)
         tried = [each | {"checkpoints": False} for each in _halving(step, len(rows), card)]
+        size = _fastest(tried, card)["rows_at_once"]
+        nearby = {max(1, size - 1), min(len(rows), size + 1)} - {t["rows_at_once"] for t in tried}
+        tried += [step(size) | {"checkpoints": False} for size in sorted(nearby)]
         best = _fastest(tried, card)
         model.activation_checkpointing_enable({"use_reentrant": False})
         too_large = [each["rows_at_once"] for each in tried if each["ms"] < best["ms"]]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
@@ -76,6 +76,8 @@ class ModeTable:
     description: str
     compressed: Callable[[RunSpec], RunSpec] | None = None
     """Returns a run with coarser activations, for slow links."""
+    packings: Callable[[RunSpec], Iterable[RunSpec]] | None = None
+    """Returns the runs with packed microbatches that are worth comparing."""
 
 
 def two_digits(number: float) -> float:

@@ -22,6 +22,7 @@ from murmura.node.stored.forecast.memory import Memory, idle_gpu_bytes
 from murmura.protocols.notes import Note, Say
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.training import Goal, RehearsalSpec
+from murmura.swarm.huggingface.packing import STAGED_TYPES
 from testkit.catalogue.memory import spec_of
 from testkit.catalogue.models import CATALOGUE
 
@@ -83,7 +84,16 @@ class Job:
             rehearsal=RehearsalSpec(context=128) if self.teach == "facts" else None,
         )
         model = self.spec_for(Choices(), data.context)
-        return Findings(data=data, machine=machine, model=model, has_weights=bool(self.model))
+        attends_packed = (
+            bool(self.model) and CATALOGUE[self.model].config["model_type"] in STAGED_TYPES
+        )
+        return Findings(
+            data=data,
+            machine=machine,
+            model=model,
+            has_weights=bool(self.model),
+            attends_packed=attends_packed,
+        )
 
 
 def machine_with(gpu: str, *, cores: int = 8, gigabytes: int = 32) -> FounderMachine:

@@ -44,6 +44,8 @@ class State:
     """Multiplies every matrix product."""
     used: int = 0
     peak: int = 0
+    recent_peak: int = 0
+    """Since torch's statistics were reset."""
     refused: int = 0
     products: int = 0
     product_dtypes: set[torch.dtype] = field(default_factory=set)
@@ -54,7 +56,7 @@ class State:
     calls: Counter[str] = field(default_factory=Counter)
 
     def reset(self) -> None:
-        self.__init__(used=self.used, peak=self.used)
+        self.__init__(used=self.used, peak=self.used, recent_peak=self.used)
 
     def assert_products(self, more_than: int = 0) -> None:
         assert self.products > more_than
@@ -72,7 +74,11 @@ class State:
             if self.is_metal:
                 raise RuntimeError(f"MPS backend out of memory (MPS allocated: {self.used} bytes)")
             raise torch.OutOfMemoryError(f"card out of memory: {size} wanted, {self.used} in use")
+        self.take(size)
+
+    def take(self, size: int) -> None:
         self.used += size
+        self.recent_peak = max(self.recent_peak, self.used)
         self.peak = max(self.peak, self.used)
 
     def free(self, size: int) -> None:
@@ -125,10 +131,10 @@ class _Backend(backend_registration._DummyBackendModule):
     memory_reserved = memory_allocated
 
     def max_memory_allocated(self, device):
-        return state.peak
+        return state.recent_peak
 
     def reset_peak_memory_stats(self, device):
-        state.peak = state.used
+        state.recent_peak = state.used
 
     def recommended_max_memory(self):
         return state.capacity

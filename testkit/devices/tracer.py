@@ -43,8 +43,7 @@ class Tracer(TorchDispatchMode):
 
     def allocate(self, size: int) -> None:
         """An error in a backward pass would abort the process, so an excess is only recorded."""
-        state.used += size
-        state.peak = max(state.peak, state.used)
+        state.take(size)
         self.peak_bytes = max(self.peak_bytes, state.used)
 
     def __torch_dispatch__(self, op, types, args=(), kwargs=None):

@@ -4,7 +4,7 @@ import pytest
 import torch
 import transformers
 
-from murmura.swarm.hosting.device import precision, relative_error
+from murmura.swarm.hosting.device import find_device, precision, relative_error
 from murmura.swarm.hosting.scaled_rows import float16_linear
 from murmura.swarm.huggingface import expert_batches, gpu_layers, gpu_trials
 from murmura.swarm.huggingface.causal_lm import bare
@@ -128,3 +128,26 @@ def test_a_grouped_product_gets_aligned_weights(card, monkeypatch):
     monkeypatch.setattr("transformers.integrations.moe._grouped_mm", lambda rows, stack, _: stack)
     stack = torch.ones(33).to(CARD)[1:].view(2, 4, 4)
     assert grouped_product(stack[0], stack, None).storage_offset() == 0
+
+
+def test_adapted_layers_can_be_compiled(card):
+    card.capability = AMPERE
+    network = bare(transformers.LlamaConfig(**SIZES)).to(CARD)
+    gpu_layers.adapt_layers(network, lambda: False)
+    mlp = network.model.layers[0].mlp.cpu()  # the simulated card has no compiler
+    x = torch.ones(2, SIZES["hidden_size"])
+    with torch.autocast("cpu"):
+        assert torch.equal(torch.compile(mlp.forward, fullgraph=True, backend="eager")(x), mlp(x))
+
+
+def test_building_a_model_does_not_reseed_the_gpu(card, monkeypatch):
+    monkeypatch.setattr(torch.cuda, "manual_seed_all", lambda seed: pytest.fail("reseeded"))
+    first, second = (bare(transformers.LlamaConfig(**SIZES)).lm_head.weight for _ in range(2))
+    assert torch.equal(first, second)
+
+
+def test_attention_does_not_use_cudnn(card):
+    card.require_simulation()
+    torch.backends.cuda.enable_cudnn_sdp(True)
+    find_device(SETTING)
+    assert not torch.backends.cuda.cudnn_sdp_enabled()

@@ -11,8 +11,7 @@ from murmura.node.commands.create.design import Design, Work
 from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.evaluations import evaluation_keys
 from murmura.node.commands.create.findings import Findings
-from murmura.node.commands.create.link import with_activations
-from murmura.node.commands.create.packing import with_packing
+from murmura.node.commands.create.link import with_activations, with_packing
 from murmura.node.commands.create.preferences import preference_keys
 from murmura.node.commands.create.rehearsal import rehearsal_table
 from murmura.node.errors import ConfigError
@@ -111,7 +110,7 @@ def _pipeline_seconds(draft: Draft, choices: Choices, found: Findings) -> float:
     hardware = choices.hardware(found.machine)
     if choices.upload:
         draft = with_activations(draft, choices, found, say=lambda line: None)
-    run = with_packing(draft, choices, found).run()
+    run = with_packing(draft, choices, found, say=lambda line: None).run()
     return plan_for(run, hardware, choices.member_count(run)).seconds
 
 

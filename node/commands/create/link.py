@@ -9,15 +9,15 @@ from typing import Final
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.findings import Findings
-from murmura.node.commands.create.packing import with_packing
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.equivalents import with_best_activations
+from murmura.node.stored.forecast.packing import with_best_packing
 from murmura.node.stored.forecast.plan import plan_for, scaling_of
 from murmura.protocols.notes import Note, Say, Topic
 from murmura.protocols.pipeline.copies.rounds import AUDIT_MICROBATCHES, AUDIT_ROUNDS
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.protocols.shown import duration
+from murmura.protocols.shown import counted, duration
 from murmura.swarm.gossip.timing import Pace
 from murmura.swarm.pipeline.planning.forecast import forecast
 from murmura.swarm.planning.tables import Commented, Table
@@ -40,7 +40,7 @@ def adapted_to_link(draft: Draft, choices: Choices, found: Findings, say: Say) -
                     "On home links, `murmura new PATH --upload 20Mbit` speeds it up by compressing more"
                 )
             )
-        draft = with_packing(draft, choices, found)
+        draft = with_packing(draft, choices, found, say)
         for line in _copies_advice(draft.run(), choices, found):
             say(line)
     elif choices.upload and choices.run_mode == "gossip":
@@ -123,8 +123,8 @@ def with_activations(draft: Draft, choices: Choices, found: Findings, say: Say) 
     """Return the draft with 4-bit activations if its 8-bit ones would wait for the link."""
     hardware = choices.hardware(found.machine)
     nodes = choices.member_count(draft.run())
-    run = with_best_activations(draft.run(), hardware, nodes)
-    plan = plan_for(run, hardware, nodes)
+    run = with_best_activations(_packed(draft.run(), choices, found), hardware, nodes)
+    plan = plan_for(_packed(run, choices, found), hardware, nodes)
     kind = pipeline_of(run).activations
     say(
         Topic.MEMBERS.detail(
@@ -133,6 +133,28 @@ def with_activations(draft: Draft, choices: Choices, found: Findings, say: Say) 
         )
     )
     return draft.with_keys(run.mode, {"activations": Commented(kind, f"for {hardware.link}")})
+
+
+def with_packing(draft: Draft, choices: Choices, found: Findings, say: Say) -> Draft:
+    """Return the draft with packed microbatches, if those are faster."""
+    run = _packed(draft.run(), choices, found)
+    pipeline = pipeline_of(run)
+    if not pipeline.packed_samples:
+        return draft
+    each = counted(pipeline.samples, "sample")
+    say(Topic.MEMBERS.detail(f"Microbatches: {pipeline.microbatches} per step, of {each} each"))
+    keys = {
+        "microbatches": Commented(pipeline.microbatches, "microbatches per step"),
+        "packed": Commented(True, "a microbatch is one row without padding"),
+    }
+    return draft.with_keys(run.mode, keys)
+
+
+def _packed(run: RunSpec, choices: Choices, found: Findings) -> RunSpec:
+    """A mixture gains even if its stages must pad the rows again."""
+    if not (found.attends_packed or (found.model and found.model.mixture)):
+        return run
+    return with_best_packing(run, choices.hardware(found.machine), choices.member_count(run))
 
 
 def _has_slow_activations(run: RunSpec, choices: Choices, found: Findings) -> bool:

@@ -126,7 +126,7 @@ class NodeConfig:
     cpu_bfloat16: bool = True
     """Train wide models with bfloat16 matrix products on a CPU that has instructions for them."""
     float16: bool = True
-    """Train with float16 matrix products on a GPU whose tensor cores lack bfloat16."""
+    """Train with float16 matrix products on a GPU whose tensor cores lack bfloat16, and in a pipeline's DPO and rehearsal on any GPU."""
     compile: bool = True
     """Use torch.compile after 15 minutes of training. A CPU needs a C++ compiler for it."""
     memory_max_mb: Annotated[int, Range(256, 1 << 24)] | None = None

@@ -13,6 +13,7 @@ from murmura.node.stored.forecast.equivalents import in_other_modes, with_best_a
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware, SampleRate
 from murmura.node.stored.forecast.measuring import measure_speed
 from murmura.node.stored.forecast.memory import Memory
+from murmura.node.stored.forecast.packing import with_best_packing
 from murmura.node.stored.forecast.plan import Plan, plan_for, scaling_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.planning.estimates import Scaling
@@ -74,11 +75,17 @@ def plans(
         if (wanted := info_of(other.mode).nodes_to_start(other)) > nodes:
             impossible.append(f"{other.mode}: needs at least {wanted} machines")
         else:
-            adapted = run if other is run else with_best_activations(other, hardware, nodes)
+            adapted = run if other is run else _adapted(other, hardware, nodes)
             planned.append(plan_for(adapted, hardware, nodes, baseline=run))
     result = Planned(hardware.alone_samples_per_second(run), tuple(planned), tuple(impossible))
     shares_work = info_of(run.mode).shares_work(run)
     return _with_curve(result, run, hardware, nodes) if shares_work else result
+
+
+def _adapted(run: RunSpec, hardware: Hardware, nodes: int) -> RunSpec:
+    """Choose as `murmura new` does. Packing may make the link the limit, and compression the cards."""
+    packed = with_best_packing(run, hardware, nodes)
+    return with_best_packing(with_best_activations(packed, hardware, nodes), hardware, nodes)
 
 
 def _with_curve(result: Planned, run: RunSpec, hardware: Hardware, nodes: int) -> Planned:

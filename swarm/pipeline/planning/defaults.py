@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
@@ -9,11 +10,14 @@ from murmura.protocols.pipeline.copies.pacing import LINK_SHARE
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.planning.estimates import ASSUMED_UPLOAD_BYTES_S
+from murmura.swarm.planning.sample_cost import mean_tokens
 from murmura.swarm.planning.tables import Commented, ModeTable, Table, Workload
 
 _ROUND_S_MAX: Final = 900.0
 """A crash costs up to two rounds of copies."""
 _PARAMETER_BYTES: Final = 4
+_PACKED_TOKENS_MAX: Final = 2048
+"""In an average microbatch. An audit recomputes a whole one on a CPU."""
 
 
 def _table(work: Workload) -> Table:
@@ -65,6 +69,19 @@ def _compressed(run: RunSpec) -> RunSpec:
     return replace(run, table=replace(run.settings(PipelineSpec), activations="int4"))
 
 
+def _packings(run: RunSpec) -> Iterator[RunSpec]:
+    """4-bit activations need rows that begin alike, as those of a chat format do."""
+    chat = run.data.chat
+    if chat is None or chat.template == "bare" or not (run.has_examples and run.objective.can_pack):
+        return
+    batch = run.training.batch
+    most = max(1, int(_PACKED_TOKENS_MAX / mean_tokens(run)))
+    for samples in range(1, most + 1):
+        if batch % samples == 0:
+            table = replace(run.settings(PipelineSpec), packed=True, microbatches=batch // samples)
+            yield replace(run, table=table)
+
+
 DEFAULT_TABLE: Final = ModeTable(
-    _table, "the model is split into stages, and each node hosts one", _compressed
+    _table, "the model is split into stages, and each node hosts one", _compressed, _packings
 )

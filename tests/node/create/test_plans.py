@@ -11,14 +11,18 @@ from murmura.node.commands.cli.commands import train
 from murmura.node.commands.create.digest import digest
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
+from murmura.node.stored.forecast.cards import card_named
 from murmura.node.stored.forecast.comparison import plans
+from murmura.node.stored.forecast.hardware import FlopRate
 from murmura.node.stored.forecast.plan import plan_for
 from murmura.node.stored.forecast.requirements import Storage
 from murmura.protocols.notes import Level, Topic
+from murmura.protocols.pipeline.settings import pipeline_of
 from testkit.catalogue.plans import GROUP, JOBS, MACHINES, cell, machine_with, plan
 
 CELLS = pytest.mark.parametrize(("job", "machine"), list(itertools.product(JOBS, MACHINES)))
 LARGE = JOBS["8B, 10,000 instructions"]
+MIXTURE = JOBS["30B mixture, 10,000 instructions"]
 LABELS = JOBS["0.5B, 20,000 labelled texts"]
 FAQ = JOBS["0.5B, a FAQ of 100 rows"]
 NEW = JOBS["150M from scratch, 3B tokens"]
@@ -185,3 +189,25 @@ def test_join_forecasts_the_disk_as_train_does():
     needs = next(lending._costs(planned.run, NodeConfig(), Storage(0, checkpoint_bytes=1)))
     size = re.search(r"Disk: about (.* GB)", needs)[1]
     assert any(size in note for note in planned.notes if note.topic is Topic.DISK)
+
+
+def test_a_pipeline_packs_as_many_rows_as_its_cards_and_links_repay():
+    def rows(gpu, mbit_s):
+        planned = plan(
+            MIXTURE, MACHINES[gpu], stages=3, rank=16, base_bits=4, upload=mbit_s * 1e6 / 8
+        )
+        return pipeline_of(planned.run).samples
+
+    assert 1 < rows("4090", 20) < rows("4090", 1000)
+    assert rows("4090", 1) == rows("CPU", 1000) == 1
+    assert not plan(FAQ, MACHINES["4090"], stages=2).run.table.packed  # it rehearses
+
+
+def test_a_mixture_is_forecast_by_the_weights_that_it_reads():
+    run = plan(MIXTURE, MACHINES["3060"], stages=3).run
+    card = card_named("3060")
+    fast, slow = (
+        FlopRate.of_gpu(replace(card, gb_s=gb_s)).speed(run, 1e9).part_rates[1]
+        for gb_s in (900, 100)
+    )
+    assert fast > 2 * slow
