@@ -48,7 +48,7 @@ def _cases(folder: Path) -> Iterator[tuple[str, Callable[[], object]]]:
     matrix = torch.randn(_ROWS, _COLUMNS).bfloat16()
     for name, bits in (("nf4", 4), ("int8", 8)):
         yield f"quantize_{name}", partial(freeze, matrix, bits)
-        parts = [quantize(rows, bits) for rows in matrix.split(_PRODUCT_ROWS)]
+        parts = [quantize(rows, bits) for rows in torch.split(matrix, _PRODUCT_ROWS)]
         yield f"dequantize_{name}_on_cpu", partial(_dequantize, parts)
 
     blocks = torch.randint(256, (1, _ROWS, _COLUMNS // 32, 16), dtype=torch.uint8)

@@ -60,7 +60,7 @@ def whole_model(
             parts = len(list(learner.passes.microbatches.split(task.batch_at(positions))))
             assert learner.train_samples(positions, progress=0, scale=1).finite
         assert not learner.warnings
-        found = {"rows": size, "tokens": sum(map(len, rows)), "microbatches": parts}
+        found: Figures = {"rows": size, "tokens": sum(map(len, rows)), "microbatches": parts}
         found |= timeline.figures()
         if infers:
             found |= _inference(learner.hosted.module, rows, tracer)
@@ -89,7 +89,7 @@ def middle_stage(run: RunSpec, card: Card, folder: Path) -> Figures:
     with _without_weights(run, card) as tracer:
         stage = open_stage(run, 1, "cuda")
         passes(typical, max(inputs, key=Tensor.numel))
-        found = {"rows": rows, "tokens": round(rows * mean_tokens(run))} | passes(typical)
+        found = passes(typical) | {"rows": rows, "tokens": round(rows * mean_tokens(run))}
         if run.model.transformer and run.model.transformer.mixture:
             tracer.skew = 1.0
             found["with_uneven_routing"] = passes(typical)

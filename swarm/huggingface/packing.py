@@ -162,7 +162,9 @@ def _attend(
     if pack.padding is not None:
         padding = pack.by_length if is_large(query, pack.padding.growth) else pack.padding
         groups = zip(*map(padding.groups, (query, key, value)), strict=True)
-        return padding.pack(*(sdpa(module, *each, None, **options)[0] for each in groups)), None
+        return padding.pack(
+            *(sdpa(module, q, k, v, None, **options)[0] for q, k, v in groups)
+        ), None
     examples = zip(*map(pack.examples, (query, key, value)), strict=True)
     outputs = [sdpa(module, q, k, v, None, **options)[0] for q, k, v in examples]
     return pack.join(outputs), None
