@@ -8,18 +8,18 @@ from __future__ import annotations
 
 import argparse
 import sys
-import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import redirect_stdout, suppress
-from pathlib import Path
+from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from benchmarks.bounds import measured_outside, report_and_exit
-from benchmarks.gpu_cost.baseline import fastest_trl
-from benchmarks.gpu_cost.jobs import JOBS, chosen_run, write_job
-from benchmarks.gpu_cost.steps import Figures, middle_stage, whole_model
-from benchmarks.gpu_cost.whole_job import forecast_ratio, pipeline_hours
+from benchmarks.gpu_cost.jobs import JOBS
+from benchmarks.gpu_cost.steps import Figures
+from benchmarks.gpu_cost.trial import traces
+from murmura.swarm.system.calls import usable_cores
 from testkit.devices.costs import CARDS
 
 AT_LEAST: Final = {"lora_speed_to_trl": 1.3, "qlora_speed_to_trl": 1.6}
@@ -29,7 +29,7 @@ AT_MOST: Final = {
     "t4_stage_time_to_3060": 1.6,
     "jobs_over_memory": 0,
 }
-_COMPARED: Final = ("lora", "qlora")
+_PROCESSES_MAX: Final = 2
 
 
 def main() -> None:
@@ -39,38 +39,16 @@ def main() -> None:
     parser.add_argument("--cards", nargs="+", choices=CARDS, default=list(CARDS))
     options = parser.parse_args()
     started_s = time.monotonic()
-    jobs: dict[str, dict[str, Figures]] = {job: {} for job in options.jobs}
-    with redirect_stdout(sys.stderr):
-        for job, traces in jobs.items():
-            for card, figures in _traces(job, options.cards):
-                traces[card] = figures
-                if not options.json:
-                    print(f"{time.monotonic() - started_s:.0f} s, {job} on a {card}: {figures}")
+    jobs: dict[str, dict[str, Figures]] = {}
+    # A process keeps gigabytes of a job's heap, so each job gets a new one.
+    with ProcessPoolExecutor(min(_PROCESSES_MAX, usable_cores()), max_tasks_per_child=1) as pool:
+        results = pool.map(partial(traces, cards=options.cards), options.jobs)
+        for job, cards in zip(options.jobs, results, strict=True):
+            jobs[job] = cards
+            if not options.json:
+                print(f"{time.monotonic() - started_s:.0f} s, {job}: {cards}", file=sys.stderr)
     found = _summary(jobs)
     report_and_exit(found | {"jobs": jobs}, measured_outside(found, AT_LEAST, AT_MOST), started_s)
-
-
-def _traces(job: str, cards: Sequence[str]) -> Iterator[tuple[str, Figures]]:
-    with tempfile.TemporaryDirectory() as folder:
-        write_job(JOBS[job], Path(folder))
-        for card in cards:
-            yield card, _trace(job, card, Path(folder))
-
-
-def _trace(job: str, card_name: str, folder: Path) -> Figures:
-    card = CARDS[card_name]
-    try:
-        run = chosen_run(JOBS[job], card, folder)
-    except ValueError as error:
-        return {"refused": str(error)}
-    if run.mode == "pipeline":
-        found = middle_stage(run, card, folder)
-        found["hours"] = pipeline_hours(run, found)
-    else:
-        found, rows = whole_model(run, card, folder, infers=job in _COMPARED)
-        if job in _COMPARED and card_name == "4090":
-            found["trl"] = fastest_trl(run, rows, card)
-    return found | {"forecast_ratio": forecast_ratio(run, card, found)}
 
 
 def _summary(jobs: dict[str, dict[str, Figures]]) -> Figures:
@@ -96,9 +74,9 @@ def _summary(jobs: dict[str, dict[str, Figures]]) -> Figures:
     for name, formula in formulas.items():
         with suppress(KeyError):
             found[name] = formula()
-    traces = [(CARDS[card], each) for cards in jobs.values() for card, each in cards.items()]
-    over = sum(each.get("peak_gib", 0) > card.free_gib for card, each in traces)
-    refused = sum("refused" in each for _, each in traces)
+    traced = [(CARDS[card], each) for cards in jobs.values() for card, each in cards.items()]
+    over = sum(each.get("peak_gib", 0) > card.free_gib for card, each in traced)
+    refused = sum("refused" in each for _, each in traced)
     return found | {"jobs_over_memory": over, "jobs_refused": refused}
 
 

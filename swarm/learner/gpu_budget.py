@@ -10,6 +10,9 @@ from murmura.swarm.models import footprint
 
 _TELLING_SHARE: Final = 0.25
 """In a microbatch that takes less of the budget, fixed costs distort the measurement."""
+_FEW_TOKENS: Final = 128
+"""Below this, launches and reading the weights cost more than recomputing a larger microbatch."""
+_RECOMPUTED_TOKENS_MAX: Final = 1024
 _RATIO_MIN: Final = 0.5
 _MEASUREMENTS: Final = 64
 
@@ -34,7 +37,11 @@ class GpuBudget:
 
     @property
     def tokens_max(self) -> int:
-        return self._activations.tokens_within(self.budget)
+        budget = self.budget
+        if (plain := self._activations.tokens_within(budget)) >= _FEW_TOKENS:
+            return plain
+        sizes = range(_RECOMPUTED_TOKENS_MAX, _FEW_TOKENS, -_FEW_TOKENS // 2)
+        return next((n for n in sizes if self._activations.size_within(n, 0) <= budget), plain)
 
     def observe(self, tokens: int, peak_bytes: int) -> None:
         """Learn from a step whose largest microbatch had this many tokens."""

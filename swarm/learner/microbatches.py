@@ -29,7 +29,7 @@ _WAITS_S: Final = (0.0, 0.5, 1.0, 2.0)
 
 
 class Microbatches:
-    """Smaller microbatches come first. Activations are recomputed only if one sequence is too large.
+    """Smaller microbatches come first. Activations are recomputed only if very few tokens would fit.
 
     A GPU's free memory is measured again from time to time, because other programs share it.
 

@@ -118,7 +118,8 @@ def gpu_working_bytes(model: Transformer, cut: Cut) -> int:
         copied += parameters_of(model, cut)
     elif model.lora:
         copied += min(GPU_WIDENED_ELEMENTS, model.layer_parameters)
-    return 2 * copied + temporary_bytes(model, cut)
+    # The embedding's half of the temporaries comes last, when the activations are gone.
+    return 2 * copied + temporary_bytes(model, cut) // 2
 
 
 def batch_bytes(model: LayeredModelSpec, sequences: int) -> int:

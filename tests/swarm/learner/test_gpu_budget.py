@@ -31,3 +31,10 @@ def test_neither_a_short_step_nor_a_frugal_one_overrules_a_large_peak(gpu):
     gpu.observe(10, FIXED_BYTES + 1e9)
     gpu.observe(1000, FIXED_BYTES + 6e9)
     assert gpu.tokens_max == before
+
+
+def test_a_nearly_full_card_recomputes_a_large_microbatch_instead_of_taking_tiny_ones(gpu):
+    gpu.free_bytes = FIXED_BYTES + (600 << 20)
+    activations = footprint.Activations.of(MODEL, footprint.whole(MODEL)).in_mixed_precision()
+    assert gpu.tokens_max > 8 * activations.tokens_within(gpu.budget)
+    assert activations.size_within(gpu.tokens_max, gpu.budget) <= gpu.budget
