@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from murmura.node.modes import MODES
-from murmura.node.stored.forecast.hardware import Hardware
+from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.forecast.plan import estimate
 from murmura.protocols.recipes import recipe_name
 from murmura.protocols.run import HuggingFaceSpec, RunSpec, run_from_plain
@@ -21,6 +21,8 @@ from murmura.swarm.whole_model.forecast import trained_numbers
 _STAGES: Final = 3
 _FOUR_BIT_GAIN_MIN: Final = 1.05
 """Four bits add noise to the gradient, so they must make a step at least this much faster."""
+_CARD_SPEED_MARGIN: Final = 2.0
+"""A card may be this much faster than its estimate, and the link should then still keep up."""
 
 
 def in_other_modes(run: RunSpec, nodes: int = _STAGES) -> Iterator[RunSpec | str]:
@@ -52,6 +54,9 @@ def with_best_activations(run: RunSpec, hardware: Hardware, nodes: int) -> RunSp
     table = MODES[run.mode].default_table
     if table is None or table.compressed is None:
         return run
+    if isinstance(compute := hardware.compute, FlopRate) and compute.card:
+        flops = tuple(_CARD_SPEED_MARGIN * each for each in compute.flops)
+        hardware = replace(hardware, compute=replace(compute, flops=flops))
     coarse = table.compressed(run)
     gain = estimate(run, hardware, nodes).seconds / estimate(coarse, hardware, nodes).seconds
     return coarse if gain > _FOUR_BIT_GAIN_MIN else run

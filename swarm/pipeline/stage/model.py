@@ -50,7 +50,7 @@ log = logging.getLogger(__name__)
 Result = TypeVar("Result")
 
 _CACHE_SHARE: Final = 0.75
-"""What one forward pass may take of the cache's free part."""
+"""What a GPU's cache takes of the room for activations, and one pass of the cache's free part."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +133,8 @@ class HostedStage(HostedModule):
             room = gpu_activation_bytes(model, stage_cut(self.run, self.stage), room)
         else:
             room //= 2
-        self.kept.spare_bytes = self.module.activation_budget = room // 2
+        self.kept.spare_bytes = 0 if self.is_last else int(_CACHE_SHARE * room)
+        self.module.activation_budget = room - self.kept.spare_bytes
 
     def _use_less(self) -> bool:
         """Reduce memory use: cache fewer forward passes, then none, then compute fewer sequences at once, then recompute layers."""
@@ -250,9 +251,9 @@ class HostedStage(HostedModule):
     def _cached_activations(self, x: Tensor) -> Tensor:
         """A GPU recomputes more layers as its cache fills, so that later calls find room too."""
         budget = self.module.activation_budget
-        if budget is not None and self.device.type != "cpu":
+        if budget and self.device.type != "cpu":
             left = max(0, self.kept.spare_bytes - self.kept.used_bytes)
-            self.module.activation_budget = min(budget, int(_CACHE_SHARE * left))
+            self.module.activation_budget = int(_CACHE_SHARE * left)
         try:
             return self._activations(x)
         finally:
