@@ -217,7 +217,7 @@ class ModeInfo:
     disputed_after: Callable[[Path, RunSpec], int | None] = lambda folder, run: None
     """Reads from the run directory the last step without an accused host's work, if one is accused.
 
-    It is for a mode whose `set_aside_faulty` does not mark disputes itself.
+    It covers discarded models, and any others whose dispute `set_aside_faulty` does not mark.
     """
     set_aside_faulty: Callable[[StoredRun, Sequence[Path]], StoredRun] = lambda stored, _: stored
     """Applies `StoredRun.judged_by`, with the evidence in these directories of the run."""

@@ -15,7 +15,7 @@ from murmura.swarm.pipeline.planning.defaults import DEFAULT_TABLE, prepare_fail
 from murmura.swarm.pipeline.planning.forecast import forecast
 from murmura.swarm.pipeline.planning.timing import estimate, stage_costs
 from murmura.swarm.pipeline.recovery.journal import stored_record
-from murmura.swarm.pipeline.recovery.stored_evidence import judged
+from murmura.swarm.pipeline.recovery.stored_evidence import judged, read_evidence
 from murmura.swarm.units import Unit
 
 MODE: Final = "pipeline"
@@ -185,6 +185,7 @@ INFO: Final = ModeInfo(
     stages=lambda run: pipeline_of(run).stages,
     weights_sha256=lambda run: run.settings(PipelineSpec).weights_sha256,
     last_members=last_members,
+    disputed_after=lambda folder, run: read_evidence(folder, run).disputed_after,
     set_aside_faulty=judged,
     waits_for=waits_for,
     history_files=("records.*", "vote.*", "audits.*"),

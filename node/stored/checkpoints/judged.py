@@ -30,7 +30,9 @@ def judged(stored: StoredRun, others: Sequence[StoredRun] = ()) -> StoredRun:
 
     def with_dispute(term: int, step: int) -> ModelStanding:
         standing = sound.judge(term, step)
-        return replace(standing, disputed_after=last, is_settled=False) if step > last else standing
+        if step <= last or standing.disputed_after is not None:
+            return standing
+        return replace(standing, disputed_after=last, is_settled=False)
 
     return replace(sound, judge=with_dispute)
 
