@@ -24,7 +24,8 @@ MODEL_HOLDER: Final = (
 """What a node waits for instead of starting a run for the second time."""
 ADMISSION: Final = (
     "a member to admit this node: training has begun, and those that hold the model may be offline"
-    " or paused (if they report that the run is complete, use `murmura resume --force` on one)"
+    " or paused, or waiting for lost hosts (if they report that the run is complete, use"
+    " `murmura resume --force` on one)"
 )
 """A new node of a pipeline cannot tell an absent leader from a busy one."""
 

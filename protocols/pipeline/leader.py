@@ -290,7 +290,8 @@ class Leader:
         lost = self.lost_stages()
         if lost:
             return f"a peer that holds the state of stages {lost} at step {self._record.step}"
-        return f"{self._needed().bit_count()} microbatches"
+        needed = self._needed().bit_count()
+        return "1 microbatch" if needed == 1 else f"{needed} microbatches"
 
     # --- work ---
 

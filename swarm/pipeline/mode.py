@@ -335,9 +335,7 @@ class PipelineMode:
             log.warning("the run must roll back, but this node has no checkpoint")
             await trio.sleep_forever()
         self._goes_back = True
-        raise LostMajorityError(
-            "the run cannot continue: rolling back to a checkpoint that the members agree on"
-        )
+        raise LostMajorityError("rolling back to a checkpoint that the members agree on")
 
     async def drain(self, deadline_s: float) -> None:
         """Finish the current step if there is time, leave the view, and withdraw from the DHT.

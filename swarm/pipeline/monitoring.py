@@ -22,6 +22,7 @@ from murmura.protocols.pipeline.performance import (
     loading_hosts,
     performance_untrusted,
 )
+from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import Member, Record
 from murmura.swarm.calls import Caller, Incoming
 from murmura.swarm.calls.rpc import Rpc
@@ -192,10 +193,16 @@ class Monitor:
         lost = self._holders.lost(record.view, silent)
         has_begun = record.step > self._run.first_step
         for stage in range(len(self._costs)):
-            if stage in lost or all(m.peer in silent for m in record.view.replicas(stage)):
+            has_host = any(m.peer not in silent for m in record.view.replicas(stage))
+            if not has_host or (stage in lost and not pipeline_of(self._run).copies):
                 holder = min(lost.get(stage, ()), default=None)
                 return missing_host(self._run, stage, holder, has_begun=has_begun)
-        return None
+        if not lost:
+            return None
+        stage = min(lost)
+        holder = min(lost[stage])
+        text = f"stage {stage} has lost its host, {holder.short}; a replacement has joined"
+        return Bottleneck("missing_host", f"{text}, and needs its state", stage, holder)
 
     def _stage_row(
         self, stage: int, hosts: Collection[PeerID], timings: Mapping[PeerID, Timing]

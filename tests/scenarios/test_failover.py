@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from testkit.world.exports import model_hash
+from testkit.world.faulty_stages import section
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play
 
@@ -77,6 +78,7 @@ def test_a_pipeline_fails_over_without_an_operator(survivor, undisturbed):
             await node.kill()
         added = await add_empty_machines(world, run, left)
         await world.until(lambda: "stops waiting for them in" in str(left.progress.waiting_for))
+        await world.until(lambda: "a replacement has joined" in str(section(left)))
         return await common_model(world, left, *added)
 
     assert play(scenario) == undisturbed

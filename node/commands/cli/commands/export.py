@@ -177,6 +177,7 @@ def command(
     if as_json:
         print_json(answer if start is None else answer | {"start": start})
     else:
+        answer.pop("unchecked_steps", None)  # a warning names them
         facts = ", ".join(
             _fact(key, value)
             for key, value in answer.items()

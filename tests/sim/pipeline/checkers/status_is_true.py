@@ -35,7 +35,7 @@ class StatusIsTrue(Checker):
             (r"peers for stages \[(.+)\]", self._stages_are_bare),
             (r"more replicas before the first step", self._too_few_to_begin),
             (r"a peer that holds the state of stages \[.+\] at step (\d+)", self._step_is),
-            (r"(\d+) microbatches", self._microbatches_missing),
+            (r"(\d+) microbatch(?:es)?", self._microbatches_missing),
         )
 
     @on(Accepted)
