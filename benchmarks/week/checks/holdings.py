@@ -85,8 +85,7 @@ def stored_versions(node: Node, run: RunSpec, from_term: int = 0) -> dict[str, s
     """Return the versions of each part among a machine's checkpoints, copies and backups."""
     parts = info_of(run.mode).checkpoint_parts(run)
     found = defaultdict(set)
-    devices = [each for each in node.with_further if each is node or not _is_behind(each, run)]
-    for each, name in itertools.product(devices, (FOLDER, WHOLE)):
+    for each, name in itertools.product(devices_of(node, run), (FOLDER, WHOLE)):
         for path in (folder_of(each, run) / name).rglob("*.json"):
             with suppress(CheckpointRefusedError):
                 if path not in _manifests:
@@ -96,6 +95,11 @@ def stored_versions(node: Node, run: RunSpec, from_term: int = 0) -> dict[str, s
                 if part in parts and term >= from_term and "best" not in path.parts:
                     found[part].add(_capped(run, version))
     return dict(found)
+
+
+def devices_of(node: Node, run: RunSpec) -> list[Node]:
+    """Return a machine's nodes whose states belong to the run's present history."""
+    return [each for each in node.with_further if each is node or not _is_behind(each, run)]
 
 
 def _is_behind(device: Node, run: RunSpec) -> bool:

@@ -14,6 +14,7 @@ import trio
 
 from benchmarks.week.checks.holdings import (
     SPLIT_MODES,
+    devices_of,
     live_versions,
     revision_of,
     round_steps,
@@ -100,7 +101,8 @@ class Losses:
         held = _Seen()
         for node in others:
             held.keep(_newest_stored(node, run))
-            held.keep(live_versions(node))
+            for device in devices_of(node, run):
+                held.keep(live_versions(device))
         for part, version in _newest_stored(leaver, run).items():
             rest = held.saved.get(part, 0)
             if rest < version - _unshared_steps(run, part):
