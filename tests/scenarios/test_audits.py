@@ -351,6 +351,21 @@ def test_a_machine_that_hosts_all_stages_has_neither_audits_nor_copies_elsewhere
     play(scenario)
 
 
+def test_a_recut_to_one_stage_keeps_the_marks_and_adds_the_later_steps():
+    async def scenario(world):
+        _, (owner, leaver, other) = await start(world)
+        await world.until(lambda: owner.step >= 6)
+        await leaver.output("leave")
+        await leaver.stop()
+        await owner.output("amend --recut --stages 1")
+        await final_model(world, owner, other)
+        await other.kill()
+        for node in owner, other:
+            assert (await exported(node))["unchecked_steps"] == [[3, 10]]
+
+    play(scenario)
+
+
 @pytest.mark.parametrize("successor", ["replacement", "recut"])
 def test_the_steps_of_a_host_that_leaves_before_its_audit_stay_marked(successor):
     async def scenario(world):

@@ -17,6 +17,8 @@ class Evidence:
     audits: AuditState
     account: Account | None
     """None in a run without audits."""
+    inherited: Account | None = None
+    """That of the weights with which the run has continued after a recut ended its audits."""
 
     def standing(self, term: int, step: int) -> ModelStanding:
         """See `protocols.model_standing.Judge`."""
@@ -28,7 +30,10 @@ class Evidence:
         if disputed is not None and step <= disputed:
             disputed = None
         if (account := self.account) is None:
-            return ModelStanding(is_settled=disputed is None, disputed_after=disputed)
+            marked = self.inherited.unchecked_steps(step) if self.inherited else None
+            return ModelStanding(
+                is_settled=disputed is None, unchecked=marked, disputed_after=disputed
+            )
         if self.newest is not None and self.newest.epoch != account.term:
             account = account.following(self.newest, self.newest.view)
         is_settled = account.settled and step <= account.step

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
+from contextlib import suppress
 
 import trio
 
@@ -18,6 +19,8 @@ from murmura.swarm.mode import RunContext
 from murmura.swarm.pipeline.recovery.account_file import (
     caught_up,
     first_account,
+    have_audits_ended,
+    inherited_account,
     read_account,
     write_account,
 )
@@ -37,6 +40,7 @@ class AuditStore:
         self._context = context
         self._is_audited = pipeline_of(context.run).audits
         self._needs_reading = self._is_audited and not context.options.begin_anew
+        self._inherited: Account | None = None
         self._saved: tuple[AuditState, Account] | None = None
         self._on_disk = trio.Lock()
 
@@ -46,6 +50,8 @@ class AuditStore:
             if self._needs_reading:
                 self.state, self.account = await trio.to_thread.run_sync(self._read)
                 self._needs_reading = False
+            elif self._inherited is None and have_audits_ended(self._context.run):
+                self._inherited = await trio.to_thread.run_sync(self._inherit)
 
     def update(self, state: AuditState, account: Account) -> None:
         for each in state.suspensions:
@@ -72,7 +78,8 @@ class AuditStore:
             self.has_stored_end = account.settled
 
     def evidence(self, newest: Record | None) -> Evidence:
-        return Evidence(newest, self.state, self.account if self._is_audited else None)
+        account = self.account if self._is_audited else None
+        return Evidence(newest, self.state, account, self._inherited)
 
     def step_max(self, record: Record) -> int | None:
         return step_to_return_to(record, Disputes(self.state), self.account)
@@ -85,6 +92,14 @@ class AuditStore:
     def _read(self) -> tuple[AuditState, Account]:
         folder, run = self._context.folder, self._context.run
         return read_state(folder, run), caught_up(read_account(folder, run), folder)
+
+    def _inherit(self) -> Account | None:
+        """Store it too, so that the file does not vouch for steps that are trained again."""
+        folder, run = self._context.folder, self._context.run
+        if account := inherited_account(folder, run):
+            with suppress(OSError):  # the checkpoints report a full disk
+                write_account(folder, run, account)
+        return account
 
     def _write(self, state: AuditState, account: Account) -> None:
         folder, run = self._context.folder, self._context.run

@@ -15,6 +15,7 @@ from typing import Final
 
 from murmura.protocols.pipeline.audits.account import Account, Work
 from murmura.protocols.pipeline.audits.assigning import subjects_of
+from murmura.protocols.pipeline.settings import PipelineSpec
 from murmura.protocols.pipeline.view import Digest, Record, View
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
@@ -58,6 +59,16 @@ def read_account(folder: Path, run: RunSpec) -> Account:
     if read_final(folder, run) is not None and account.step == run.training.steps:
         return replace(account, settled=True)
     return account
+
+
+def have_audits_ended(run: RunSpec) -> bool:
+    """A recut to one stage ends the audits, but must not clear the steps that they have marked."""
+    return len(run.recut_hosts) == 1 and run.settings(PipelineSpec).audits
+
+
+def inherited_account(folder: Path, run: RunSpec) -> Account | None:
+    """See `Evidence.inherited`."""
+    return read_account(folder, run).at(run.first_step) if have_audits_ended(run) else None
 
 
 def caught_up(account: Account, folder: Path) -> Account:

@@ -11,7 +11,7 @@ from murmura.protocols.model_standing import ModelStanding
 from murmura.protocols.pipeline.audits.evidence import Evidence
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.pipeline.recovery.account_file import read_account
+from murmura.swarm.pipeline.recovery.account_file import inherited_account, read_account
 from murmura.swarm.pipeline.recovery.audits_file import read_state
 from murmura.swarm.pipeline.recovery.journal import stored_record
 from murmura.swarm.state.inventory import StoredRun, inventory_of
@@ -40,8 +40,9 @@ def judged(stored: StoredRun, folders: Sequence[Path] = ()) -> StoredRun:
 
     @cache
     def with_account() -> Evidence:
-        has_audits = pipeline_of(run).audits
-        return replace(own, account=read_account(stored.folder, run)) if has_audits else own
+        if pipeline_of(run).audits:
+            return replace(own, account=read_account(stored.folder, run))
+        return replace(own, inherited=inherited_account(stored.folder, run))
 
     def faulty_after(term: int, step: int) -> int | None:
         steps = (evidence.faulty_after(term, step) for evidence in known)

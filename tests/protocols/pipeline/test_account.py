@@ -7,6 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from murmura.protocols.pipeline.audits.account import WORK_MAX, Account, Work
+from murmura.protocols.pipeline.audits.disputes import AuditState
+from murmura.protocols.pipeline.audits.evidence import Evidence
 from murmura.protocols.pipeline.term import begun_alone
 from murmura.protocols.pipeline.view import Ballot, Beginning, Member, MemberTally, Record
 from murmura.protocols.schema import decode, encode
@@ -34,6 +36,13 @@ def account_of(*records):
 
 
 REPLACED = [step_by(1, A), step_by(2, A), step_by(3, B), step_by(4, B)]
+
+
+def test_a_model_keeps_its_marks_after_audits_have_ended():
+    inherited = account_of(*REPLACED).without(Work(0, 4, B))
+    standing = Evidence(step_by(6, B), AuditState(), None, inherited).standing(0, 6)
+    assert standing.unchecked == ((1, 2), (5, 6))
+    assert standing.is_settled
 
 
 def test_an_audit_covers_only_its_host_and_no_later_step():
