@@ -73,7 +73,9 @@ def assemble(
         paths.state_dir, network.host, network.unix_s, partial(store, "the list of bans")
     )
     not_banned = FilteredHost(network.host, banning.is_banned)
-    allowlist = Allowlist(membership, startup.identity, not_banned, guard, rates)
+    allowlist = Allowlist(
+        membership, startup.identity, not_banned, guard, rates, partial(store, "the allowlist")
+    )
     allowlist.access = startup.access
     direct_directory = DirectDirectory(network.directory, network.unix_s)
     network = replace(network, directory=direct_directory)

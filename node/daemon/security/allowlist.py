@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import operator
 from pathlib import Path
 from typing import Any, Final
 
@@ -11,7 +12,7 @@ import msgpack
 import trio
 
 from murmura.node.errors import ControlError
-from murmura.node.machine.host.files import write_atomically
+from murmura.node.machine.host.files import Writer, write_atomically
 from murmura.node.machine.host.identity import verify_signature
 from murmura.node.stored.run.membership import Membership
 from murmura.protocols.allowlist import (
@@ -57,10 +58,17 @@ class Allowlist:
     name = ALLOWLIST_SERVICE
 
     def __init__(
-        self, membership: Membership, signer: Signer, host: Host, guard: Guard, rates: Rates
+        self,
+        membership: Membership,
+        signer: Signer,
+        host: Host,
+        guard: Guard,
+        rates: Rates,
+        writer: Writer = operator.call,
     ) -> None:
         self._membership = membership
         self._signer = signer
+        self._writer = writer
         self.host = host
         self.access = Access()
         """Set by amendments. An allowlist there overrides this one."""
@@ -228,7 +236,10 @@ class Allowlist:
         self._list = found
         self._met_s.clear()
         self._changed.set()
-        write_atomically(self._path, bytes(msgpack.packb(encode(found))))
+        self._writer(self._write)
+
+    def _write(self) -> None:
+        write_atomically(self._path, bytes(msgpack.packb(encode(self._list))))
 
     def _read(self) -> SignedAllowlist | None:
         """Load the stored list. If it is corrupt, only the owner is allowed until a member resends it."""

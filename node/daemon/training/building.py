@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import logging
 from collections.abc import Iterable
+from functools import partial
 
 from murmura.node.daemon.files.duties import Duties
 from murmura.node.daemon.participation.participation import Participation
@@ -30,7 +31,8 @@ def build_services(participation: Participation) -> Iterable[Service]:
     """Return the services that train the node's run. Loads torch: call it in a thread. Raises NodeError."""
     machine = participation.machine
     if not (machine.config.host or machine.config.train):
-        return (Helper(machine, participation.membership, participation.caller),)
+        writer = partial(participation.checkpoints.results.store_small, "the start of the run")
+        return (Helper(machine, participation.membership, participation.caller, writer),)
     if refusal := model_kind(participation.run.model).daemon_refusal(participation.run.name):
         raise NodeError(*refusal)
     check_packages(participation.run, machine.config)

@@ -10,13 +10,14 @@ import dataclasses
 import logging
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import trio
 
 from murmura.node.errors import ControlError
-from murmura.node.machine.host.files import write_atomically
+from murmura.node.machine.host.files import Writer, write_atomically
 from murmura.node.machine.host.logs import DISPLAY
 from murmura.node.machine.machine import Machine
 from murmura.node.services import ServiceGroup
@@ -54,8 +55,11 @@ class Helper:
 
     task_seconds = 0.0
 
-    def __init__(self, machine: Machine, membership: Membership, caller: Caller) -> None:
+    def __init__(
+        self, machine: Machine, membership: Membership, caller: Caller, writer: Writer
+    ) -> None:
         self._machine = machine
+        self._writer = writer
         self._membership = membership
         self._caller = caller
         self.name = membership.run.mode
@@ -80,7 +84,7 @@ class Helper:
                     nursery.start_soon(self._look, peer)
             if waited and self.beginning.begun:
                 log.info("the run has started", extra=DISPLAY)
-                write_atomically(self._begun, b"")
+                self._writer(partial(write_atomically, self._begun, b""))
             await trio.sleep(LOOK_EVERY_S if self.beginning.begun else LOOK_WAITING_S)
 
     async def drain(self, deadline_s: float) -> None:

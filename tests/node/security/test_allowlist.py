@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 import trio
@@ -112,6 +114,17 @@ def test_only_the_owner_writes_the_list_and_it_outlives_the_node(tmp_path: Path)
         (owner.membership.folder / FILE).write_bytes(b"\xc1torn")
         assert again().peers == ()
         assert again().refuses(STRANGER.peer_id), "the owner lets nobody in whom it does not know"
+
+    play(tmp_path, script)
+
+
+def test_a_received_list_applies_on_a_full_disk(tmp_path: Path) -> None:
+    async def script(world: World) -> None:
+        node = await owner_of(world)
+        newer = new_list(node.machine.signer, node.membership.run_id, 1, [STRANGER.peer_id])
+        with mock.patch("tempfile.mkstemp", side_effect=OSError(errno.ENOSPC, "full")):
+            node.allowlist._take(Introduction(known=newer))
+        assert not node.allowlist.refuses(STRANGER.peer_id)
 
     play(tmp_path, script)
 
