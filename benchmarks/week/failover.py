@@ -25,6 +25,8 @@ async def play_failover(scene: Scene, *, may_force: bool, spares_founder: bool =
     victims = [node for node in group.members if node is not survivor]
     group.findings.note("failovers", f"{survivor} survives [{group.world.describe()}]")
     reached = survivor.step
+    if may_force:
+        group.forcing.lost_hosts = {name for n in victims for name in (n.name, n.peer_id.short)}
     for node in victims:
         await node.kill()
         scene.observer.forget(node)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -17,6 +18,7 @@ _PATIENCE_S: Final = 40.0
 _DISPUTE_S: Final = 120.0
 """An accusation that no member has confirmed by then is dismissed, since the host is repaired."""
 _EFFECT_S: Final = 300.0
+_HOLDERS: Final = re.compile(r"last held by ([^;]+)")
 
 
 def asks_for_force(node: Node) -> bool:
@@ -30,6 +32,11 @@ def is_disputed(node: Node) -> bool:
 
 class Forcing:
     def __init__(self, findings: Findings) -> None:
+        self.lost_hosts: set[str] = set()
+        """The names and short IDs of a failover's victims, while its one command is unused.
+
+        A model that routes around missing experts asks for that command only after its last step.
+        """
         self._findings = findings
         self._step: int | None = None
         """The run's, during the present stall."""
@@ -51,6 +58,7 @@ class Forcing:
             self.reset()
         judge = next((node for node in members if is_disputed(node) and node is not faulty), None)
         node = judge or (_addressee(members) if has_lost_disk else None)
+        node = node or _addressee(list(filter(self._awaits_lost_host, members)))
         if node is None:
             self._asked_s = None
         elif self._asked_s is None:
@@ -62,7 +70,13 @@ class Forcing:
             text = f"after `{_COMMAND}`, {node} still waits for {node.progress.waiting_for}"
             self._findings.fail("failed_failovers", text)
 
+    def _awaits_lost_host(self, node: Node) -> bool:
+        holders = _HOLDERS.search(node.progress.waiting_for or "")
+        return holders is not None and not self.lost_hosts.isdisjoint(holders[1].split(", "))
+
     async def _force(self, node: Node) -> None:
+        if self._awaits_lost_host(node):
+            self.lost_hosts.clear()
         self._forced_s = trio.current_time()
         self._findings.note("forced", f"{node} waits for {node.progress.waiting_for}")
         await node.murmura(_COMMAND)
