@@ -8,7 +8,7 @@ from collections.abc import Callable
 import trio
 
 from murmura.protocols.contributions.ledger import Ledger
-from murmura.protocols.pipeline.view import Record, parted_at
+from murmura.protocols.pipeline.view import Record, is_of_history, parted_at
 from murmura.protocols.shown import counted
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import CheckpointStore
@@ -42,6 +42,9 @@ class Superseded:
         self._newest: Record | None = None
         self._new_term = trio.Event()
         self._kept: Abandoned | None = None
+        self._last_return: tuple[int, int] | None = None
+        """The step that the run has last left, and the steps lost. No checkpoint may have them."""
+        self._unkept: tuple[str, ...] = ()
 
     @property
     def warnings(self) -> tuple[str, ...]:
@@ -49,7 +52,8 @@ class Superseded:
         stored = self._checkpoints.abandoned
         latest = self._kept and self._kept.as_in(stored)
         largest = max(stored, key=lambda item: item.steps, default=None)
-        return tuple(_notice(item) for item in dict.fromkeys((latest, largest)) if item)
+        notices = (_notice(item) for item in dict.fromkeys((latest, largest)) if item)
+        return (*notices, *self._unkept)
 
     def follow(self, record: Record, came_with: Record | None) -> None:
         """Take the run's newest record, and the newest one that was on disk."""
@@ -60,6 +64,9 @@ class Superseded:
         before = known or came_with
         if before and (shared := parted_at(record, before.epoch, before.step)) is not None:
             self._contributions.switch_lineage(parted_at=shared, step=record.step)
+            # Forks and audits have their own notices.
+            if is_of_history(record, before.epoch, before.step) and not self._is_undoing(shared):
+                self._last_return = before.step, before.step - shared
         self._new_term.set()
 
     async def run(self, compute: ComputeThread) -> None:
@@ -69,6 +76,16 @@ class Superseded:
             self._new_term = trio.Event()
             assert self._newest is not None
             await self._keep(self._newest, compute)
+            self._note_unkept()
+
+    def _note_unkept(self) -> None:
+        if self._last_return is None:
+            return
+        (step, steps), self._last_return = self._last_return, None
+        is_kept = self._kept is not None and (self._kept.step, self._kept.steps) == (step, steps)
+        if steps >= self._steps_min and not is_kept:
+            self._unkept = (f"{_went_back(step, steps)}, which this node had not stored",)
+            log.warning("%s", *self._unkept)
 
     async def _keep(self, newest: Record, compute: ComputeThread) -> None:
         """The other stages of a superseded step may be on a node that has not returned yet."""
@@ -87,10 +104,14 @@ class Superseded:
                 log.warning("%s", self.warnings[0])
 
 
+def _went_back(step: int, steps: int) -> str:
+    return f"the run went back {counted(steps, 'step')} from step {step:,}"
+
+
 def _notice(item: Abandoned) -> str:
     what = (
-        f"the run went back {counted(item.steps, 'step')} from step {item.step:,}, because the"
-        " members that resumed it did not have all stages of that step"
+        f"{_went_back(item.step, item.steps)}, because the members that resumed it"
+        " did not have all stages of that step"
     )
     if item.checkpoint is None:
         return f"{what}; this node's stage of it could not be kept"

@@ -1,10 +1,15 @@
 """Where a node's steps part from a run that has resumed from an earlier one."""
 
+from dataclasses import replace
+from unittest import mock
+
 import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.view import Beginning, Record
-from murmura.swarm.pipeline.recovery.superseded import parted_at
+from murmura.swarm.pipeline.recovery.superseded import Superseded, parted_at
 
 BEGAN = Beginning(1, 8), Beginning(3, 20)
 NEWEST = Record(index=4096, epoch=3, step=30, began=BEGAN, lead=PeerID(b"lead"), members=())
@@ -16,3 +21,22 @@ NEWEST = Record(index=4096, epoch=3, step=30, began=BEGAN, lead=PeerID(b"lead"),
 )
 def test_a_later_term_supersedes_the_steps_after_its_start(term, step, shared):
     assert parted_at(NEWEST, term, step) == shared
+
+
+@pytest.mark.parametrize(
+    ("reached", "is_undoing", "warns"), [(25, False, True), (25, True, False), (20, False, False)]
+)
+def test_lost_steps_are_reported_without_a_checkpoint_of_them(reached, is_undoing, warns):
+    checkpoints = mock.Mock(abandoned=(), scan=mock.AsyncMock(return_value=[]))
+    superseded = Superseded(checkpoints, mock.Mock(), is_undoing=lambda step: is_undoing)
+
+    async def resume():
+        superseded.follow(NEWEST, replace(NEWEST, epoch=1, step=reached, began=BEGAN[:1]))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(superseded.run, None)
+            await wait_all_tasks_blocked()
+            nursery.cancel_scope.cancel()
+
+    trio.run(resume)
+    notice = "the run went back 5 steps from step 25, which this node had not stored"
+    assert superseded.warnings == ((notice,) if warns else ())
