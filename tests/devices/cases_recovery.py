@@ -69,7 +69,7 @@ def test_a_stage_computes_whole_microbatches_again(card, tmp_path):
     products()
     card.reset()
     assert products() > whole == products()
-    assert stage.kept.spare_bytes > 1 << 30
+    assert stage.module.activation_budget > 1 << 30  # the last stage needs no cache
 
 
 def on_a_node(folder, mode, script, **settings):

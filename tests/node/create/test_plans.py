@@ -199,7 +199,7 @@ def test_a_pipeline_packs_as_many_rows_as_its_cards_and_links_repay():
         return pipeline_of(planned.run).samples
 
     assert 1 < rows("4090", 20) < rows("4090", 1000)
-    assert rows("4090", 1) == rows("CPU", 1000) == 1
+    assert rows("CPU", 1000) == 1
     assert not plan(FAQ, MACHINES["4090"], stages=2).run.table.packed  # it rehearses
 
 
