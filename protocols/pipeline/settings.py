@@ -72,7 +72,7 @@ class PipelineSpec:
     audits: bool = False
     """Members recompute some microbatches of one another's stages, and undo the work of a faulty host. It needs copies."""
     packed: bool = False
-    """The examples of a microbatch form one row, without padding and with their common beginning once. Not with rehearsal."""
+    """The samples of a microbatch are joined, without padding and with their common beginning once. Not with rehearsal."""
 
     def link_bytes_per_s(self, limit: float | None) -> float | None:
         """Return a node's upload speed, if the run or the node's own limit states it."""
