@@ -142,7 +142,11 @@ def with_packing(draft: Draft, choices: Choices, found: Findings, say: Say) -> D
     if not pipeline.packed_samples:
         return draft
     each = counted(pipeline.samples, "sample")
-    say(Topic.MEMBERS.detail(f"Microbatches: {pipeline.microbatches} per step, each packed with {each}"))
+    say(
+        Topic.MEMBERS.detail(
+            f"Microbatches: {pipeline.microbatches} per step, each packed with {each}"
+        )
+    )
     keys = {
         "microbatches": Commented(pipeline.microbatches, "microbatches per step"),
         "packed": Commented(True, "a microbatch's samples are joined, without padding"),
