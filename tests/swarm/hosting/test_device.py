@@ -52,7 +52,7 @@ def test_a_missing_device_is_named(selected, message):
 
 @pytest.mark.parametrize("gpus", [1])
 def test_the_check_leaves_a_margin_for_bfloat16(selected):
-    assert 0 < device.check_device("cuda:0") < device._ERROR_MAX / 4
+    assert 0 < device.check_device("cuda:0") < device.ERROR_MAX / 4
 
 
 @pytest.mark.parametrize(

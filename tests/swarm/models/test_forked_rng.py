@@ -1,5 +1,7 @@
 """Building a model leaves torch's generator as it was, and cannot deadlock on it."""
 
+from types import SimpleNamespace
+
 import torch
 
 from murmura.swarm.models import initial
@@ -15,8 +17,13 @@ def test_the_state_is_restored_and_is_touched_only_under_the_lock(monkeypatch):
 
         return call
 
-    before = torch.default_generator.get_state()
-    for name in "get_rng_state", "manual_seed", "set_rng_state":
+    generator = torch.default_generator
+    before = generator.get_state()
+    seeding = SimpleNamespace(
+        manual_seed=watched(generator.manual_seed), get_state=generator.get_state
+    )
+    monkeypatch.setattr(torch, "default_generator", seeding)
+    for name in "get_rng_state", "set_rng_state":
         monkeypatch.setattr(torch, name, watched(getattr(torch, name)))
     with initial.forked_rng(3):
         assert torch.rand(1) == torch.rand(1, generator=torch.Generator().manual_seed(3))
