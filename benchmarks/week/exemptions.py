@@ -24,7 +24,6 @@ class Exemption(enum.Enum):
     PART_UNAVAILABLE = "Only absent members have a stage, its base weights or an expert."
     AWAITS_FORCE = "Members are absent, and only an operator knows whether they will return."
     UNDECIDED_ACCUSATION = "No third member has confirmed it, and one accuser suspends no host."
-    NO_RELAY = "Simulated members do not relay calls to experts around a broken link."
 
     # A node may lag, or lose work without a full warning.
     STANDBY = "A member on standby follows the model only occasionally."

@@ -108,7 +108,7 @@ class Group:
         if self.relay and node.name in apart:
             return [node]
         side = [each for each in self.online() if (each.name in apart) == (node.name in apart)]
-        return [each for each in side if {node.name, each.name} != self.world.internet.broken_link]
+        return [each for each in side if not self.world.internet.lacks_detour(node.name, each.name)]
 
     def waits_for_room(self, node: Node) -> bool:
         """Tell whether a node reports that it delays a restart, which would lose unsaved results."""

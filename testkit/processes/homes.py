@@ -116,6 +116,14 @@ class Homes:
     def drop_udp(self, home: str) -> None:
         self._filter(home, "ip no_udp", "forward", "meta l4proto udp drop")
 
+    def break_link(self, public: str, address: str) -> None:
+        """Silently drop everything between a public host and one address."""
+        chains = (
+            f"chain {hook} {{ type filter hook {hook} priority filter; ip {end} {address} drop; }}"
+            for hook, end in (("input", "saddr"), ("output", "daddr"))
+        )
+        self.run(public, "nft -f -", stdin="\n".join(["table ip broken {", *chains, "}"]))
+
     def count_packets(self, home: str, *, except_to: Sequence[str]) -> Callable[[], int]:
         """Count the IPv4 packets that a home sends to any other address, routable or not."""
         rule = f'iifname "lan" ip daddr != {{ {", ".join(except_to)} }} counter'

@@ -87,6 +87,7 @@ class ProcessSwarm:
         self.nodes: dict[str, ForkedDaemon] = {}
         """By name, the present life of each."""
         self.run_file = write_run_file(folder, **of_run)
+        self._stages = of_run.get("stages", STAGES)
         self._started = started
 
     def start(self, name: str, *flags: str, doomed: Daemon | None = None) -> ForkedDaemon:
@@ -212,7 +213,8 @@ class ProcessSwarm:
         """
         journals = {name: self.records(node) for name, node in self.nodes.items()}
         check_same_states(states(node.witness) for node in self.nodes.values())
-        return check_counted_once(one_history(journals), microbatches=MICROBATCHES, stages=STAGES)
+        history = one_history(journals)
+        return check_counted_once(history, microbatches=MICROBATCHES, stages=self._stages)
 
 
 def pipeline(node: Daemon) -> dict[str, Any]:

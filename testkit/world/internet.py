@@ -24,6 +24,7 @@ from murmura.protocols.ports import (
     StreamHandler,
 )
 from murmura.protocols.records import Statement
+from murmura.protocols.relaying import relays_between
 from testkit.fakes.directory import MemoryDht, MemoryDirectory
 from testkit.fakes.host import MemoryHost, MemoryNetwork
 from testkit.world.processes import CURRENT, Process
@@ -51,6 +52,8 @@ class Internet:
         self.apart: frozenset[str] = frozenset()
         """One side of a partition."""
         self.broken_link: frozenset[str] = frozenset()
+        self._detours: set[frozenset[PeerID]] = set()
+        """The pairs that a relay has connected since their link broke."""
         self._names: dict[PeerID, str] = {}
         self._cut_s: dict[tuple[PeerID, PeerID], float] = {}
 
@@ -62,11 +65,30 @@ class Internet:
         self.update_links()
 
     def break_link(self, *names: str) -> None:
-        """Cut only the link between these two machines. Without names, repair it."""
+        """Cut only the link between these two machines. Without names, repair it.
+
+        Once their connection has timed out, any member that reaches both can relay for them.
+        """
         if names:
             log.info("broken link: %s", " ".join(names))
         self.broken_link = frozenset(names)
+        self._detours.clear()
         self.update_links()
+
+    def lacks_detour(self, *names: str) -> bool:
+        """Tell whether the link between these machines is broken, and no relay connects them now."""
+        online = (pair for pair in self._detours if pair <= self.hosts.keys())
+        is_relayed = any(other in self.hosts[one].members() for one, other in online)
+        return self.broken_link == set(names) and not is_relayed
+
+    def _is_broken(self, *pair: PeerID) -> bool:
+        return self.broken_link == {self._names.get(peer) for peer in pair}
+
+    def _connect_by_relay(self, one: PeerID, other: PeerID) -> None:
+        if self._is_broken(one, other):
+            self._detours.add(frozenset((one, other)))
+            self.update_links()
+        self.network.connect(one, other)
 
     def is_separated(self, one: PeerID, other: PeerID) -> bool:
         """Tell whether not even a third machine could pass on their records."""
@@ -80,7 +102,8 @@ class Internet:
             names = [self._names[peer] for peer in pair]
             link = self.network.link(*pair)
             link.delay_s = max(self.delays_s.get(name, DELAY_S) for name in names)
-            if self.is_separated(*pair) or self.broken_link == set(names):
+            has_detour = frozenset(pair) in self._detours
+            if self.is_separated(*pair) or (self._is_broken(*pair) and not has_detour):
                 link.cut = True
                 self._cut_s.setdefault(pair, trio.current_time())
             elif link.cut:
@@ -122,7 +145,7 @@ class Internet:
                     peer_connected=lambda: nursery.start_soon(host.discover),
                     clock_set=directory.clock_set,
                     direct_peers=host.direct_peers,
-                    relayed_peers=lambda: host.members() if self.relay else (),
+                    relayed_peers=host.relayed_peers,
                     ping=host.ping,
                     use_relay=lambda relay: host,
                 )
@@ -153,6 +176,12 @@ class _Host(MemoryHost):
 
     def members(self) -> list[PeerID]:
         return [peer for peer in self._connections if peer != self._internet.relay]
+
+    def relayed_peers(self) -> list[PeerID]:
+        internet = self._internet
+        if internet.relay:
+            return self.members()
+        return [peer for peer in self.members() if {self.peer_id, peer} in internet._detours]
 
     def reaches(self, peer: PeerID) -> bool:
         return not self._network.link(self.peer_id, peer).cut
@@ -201,7 +230,8 @@ class _Host(MemoryHost):
 
     def _is_direct(self, peer: PeerID) -> bool:
         is_local = self._internet._names.get(peer) == self.process.name
-        return is_local or self._internet.relay in (None, peer, self.peer_id)
+        is_open = self._internet.relay in (None, peer, self.peer_id)
+        return is_local or (is_open and not self._internet._is_broken(self.peer_id, peer))
 
     async def _dial(self, peer: PeerID) -> None:
         await trio.lowlevel.checkpoint()
@@ -211,16 +241,27 @@ class _Host(MemoryHost):
             self._network.connect(self.peer_id, peer)
             return
         async with self._dialling:
-            if peer not in self._connections:
-                await self._nursery.start(self._hold_circuit, peer)
+            failure = PeerUnreachableError(peer, "no other peer is connected")
+            for relay in await self._relays_to(peer):
+                try:
+                    if peer not in self._connections:
+                        await self._nursery.start(self._hold_circuit, peer, relay)
+                    return
+                except PeerUnreachableError as error:
+                    failure = error
+            raise failure
 
-    async def _hold_circuit(self, peer: PeerID, *, task_status: Any) -> None:
-        assert self._internet.relay is not None
-        circuit = await self.open_stream(self._internet.relay, HOP)
+    async def _relays_to(self, peer: PeerID) -> list[PeerID]:
+        if self._internet.relay:
+            return [self._internet.relay]
+        return relays_between(self.peer_id, peer, await self.direct_peers())
+
+    async def _hold_circuit(self, peer: PeerID, relay: PeerID, *, task_status: Any) -> None:
+        circuit = await self.open_stream(relay, HOP)
         try:
             if not await _is_granted(circuit, peer):
                 raise PeerUnreachableError(peer, "the relay has refused a circuit")
-            self._network.connect(self.peer_id, peer)
+            self._internet._connect_by_relay(self.peer_id, peer)
             connection = self._connections[peer]
             task_status.started()
             while self._connections.get(peer) is connection:

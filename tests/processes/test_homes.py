@@ -54,6 +54,18 @@ def test_homes_train_on_when_the_member_that_relays_for_them_is_killed(tmp_path:
         assert swarm.check_history() > 0
 
 
+@pytest.mark.parametrize(("cut_off", "relay"), [("public", "left"), ("left", "public")])
+def test_a_third_host_relays_around_a_broken_link(tmp_path: Path, cut_off: str, relay: str) -> None:
+    """Each of three stages has one host, and "public" leads."""
+    with open_homes("cone") as homes, process_swarm(tmp_path, stages=3, replicas=1) as swarm:
+        start(swarm, homes, *PUBLIC, "left")
+        train_on(swarm, swarm.nodes["other"])
+        homes.break_link("other", (PUBLIC | ROUTERS)[cut_off])
+        swarm.wait(lambda: relaying(swarm) == [swarm.nodes[relay]], patience_s=PATIENCE_S)
+        train_on(swarm, swarm.nodes["other"])
+        assert swarm.check_history() > 0
+
+
 def test_homes_whose_routers_keep_ports_speak_directly(tmp_path: Path) -> None:
     with open_homes("cone", "cone") as homes, process_swarm(tmp_path, replicas=1) as swarm:
         start(swarm, homes, "public", *TWO_HOMES)

@@ -1,4 +1,4 @@
-"""Split models that lose most of their hosts at once: real daemons."""
+"""Split models that lose most of their hosts at once, or a link between two: real daemons."""
 
 from dataclasses import replace
 
@@ -178,3 +178,24 @@ def test_a_mixture_fails_over_and_no_expert_loses_all_its_training(fate):
         assert "initial weights" not in str(left.progress.warnings)
 
     play(scenario)
+
+
+def play_broken_link(kind, names):
+    async def scenario(world):
+        _, nodes = await start(world, kind)
+        world.internet.break_link(*names)
+        model = await common_model(world, *nodes)
+        (third,) = (node for node in nodes if node.name not in names)
+        assert third.status()["network"]["relay"]["circuits"] >= 1
+        return model
+
+    return play(scenario)
+
+
+@pytest.mark.parametrize("names", ["ab", "ac", "bc"])
+def test_a_pipeline_finishes_while_the_link_between_two_hosts_stays_broken(undisturbed, names):
+    assert play_broken_link(PIPELINE, names) == undisturbed
+
+
+def test_a_mixture_finishes_while_the_link_between_two_hosts_stays_broken():
+    assert play_broken_link(KINDS["moe"].with_keys({"training.steps": 12}), "ab")

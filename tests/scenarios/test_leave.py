@@ -102,7 +102,7 @@ def test_a_routed_member_passes_on_the_expert_of_one_that_has_left():
 def test_a_replica_that_cannot_reach_the_leader_still_leaves():
     async def scenario(world):
         run = Run(world, KINDS["pipeline, replicas"].with_keys({"training.steps": 200}))
-        a, _, c = await run.start(a="--stage 1", b="--stage 0", c="--stage 1")
+        a, _, c = await run.start(a="--stage 1", b="--stage 0 --no-relay", c="--stage 1")
         await world.until(lambda: c.step >= 4 and c.progress.in_run)
         world.internet.break_link("a", "c")
         assert (await c.murmura("leave", 100)).code == 0

@@ -59,7 +59,6 @@ def _of_split_model(group: Group, node: Node, run: RunSpec) -> dict[Exemption, o
         Exemption.EXCLUSION: group.to_undo,
         Exemption.FULL_DISK: any(map(group.is_full, side)),
         Exemption.UNDECIDED_ACCUSATION: any(map(is_disputed, side)),
-        Exemption.NO_RELAY: run.mode == "moe" and group.world.internet.broken_link,
         Exemption.TOO_FEW_HOSTS: len(hosts) < _hosts_needed(run),
         Exemption.PART_UNAVAILABLE: is_incomplete and _lacks_part(side, run),
         Exemption.AWAITS_FORCE: is_incomplete and any(map(asks_for_force, side)),
