@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
@@ -9,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from murmura.node.errors import ConfigError
+from murmura.node.machine.host.paths import ENV_P2PD
 from murmura.node.machine.p2pd.binary import find_p2pd
 
 _START_S: Final = 60.0
@@ -38,4 +40,6 @@ def startable_p2pd(*, platform: str = sys.platform) -> Path:
         ending = signal.strsignal(-code) if code < 0 else f"exit status {code}"
         problem = ": ".join([str(ending), *done.stderr.strip().splitlines()[:1]])
     hint = _MACOS_HINT if platform == "darwin" else _HINT
+    if os.environ.get(ENV_P2PD):
+        hint = f"build it for this machine, or unset {ENV_P2PD} to use hivemind's p2pd"
     raise ConfigError(f"{program} does not start: {problem}", hint)

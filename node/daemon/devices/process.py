@@ -16,6 +16,7 @@ from murmura.node.errors import NodeError
 from murmura.node.machine.control.client import ControlClient
 from murmura.node.machine.control.local import MURMURA
 from murmura.node.machine.host.config import ENV_CONFIG_FILE, ENV_PREFIX, env_name
+from murmura.node.machine.host.paths import ENV_P2PD
 from murmura.node.stored.run.last_run import RESTARTED
 from murmura.swarm.system.tether import tethered_group
 
@@ -112,6 +113,8 @@ class SiblingProcess:
 def environment_for(settings: Mapping[str, Any], inherited: Mapping[str, str]) -> dict[str, str]:
     """Pass these settings and no others. Arguments would show the invite to all users."""
     environ = {k: value for k, value in inherited.items() if not k.startswith(_NOT_INHERITED)}
+    if ENV_P2PD in inherited:
+        environ[ENV_P2PD] = inherited[ENV_P2PD]
     for key, value in settings.items():
         if value not in (None, ""):
             environ[env_name(key)] = ",".join(value) if isinstance(value, tuple) else str(value)

@@ -28,6 +28,7 @@ from murmura.node.machine.host.coercion import coerced, corrected
 from murmura.node.machine.host.container import cores_available
 from murmura.node.machine.host.http_address import parse_address
 from murmura.node.machine.host.paths import (
+    ENV_P2PD,
     Paths,
     default_config_file,
     default_runtime_dir,
@@ -483,7 +484,7 @@ def _env_layers(environ: Mapping[str, str]) -> Iterable[tuple[str, dict[str, Any
     """Return one layer per variable. A misspelt one must not be silently ignored."""
     names = {env_name(key): key for key in KEYS}
     for name, text in sorted(environ.items()):
-        if not name.startswith(ENV_PREFIX) or name == ENV_CONFIG_FILE:
+        if not name.startswith(ENV_PREFIX) or name in (ENV_CONFIG_FILE, ENV_P2PD):
             continue
         if name not in names and _SERVICE_LINK.fullmatch(name.removeprefix(ENV_PREFIX[:-1])):
             continue

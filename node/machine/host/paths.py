@@ -29,6 +29,8 @@ from murmura.protocols.ids import RunID
 from murmura.swarm.system.calls import SOCKET_PATH_BYTES_MAX
 
 APPLICATION: Final = "murmura"
+ENV_P2PD: Final = "MURMURA_P2PD"
+"""Names another build of p2pd. It is no setting, because commands without a node use it too."""
 SHORT_FOLDER: Final = "/tmp"
 SOCKET_NAME_BYTES_MAX: Final = 31
 """The longest socket name in the runtime directory: `/dht-p2pclient-<11 characters>.sock`."""

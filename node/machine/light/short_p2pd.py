@@ -53,6 +53,7 @@ class ShortP2pd:
             f"-listen=/unix{self.control_path}",
             f"-idleTimeout={ORPHAN_S}s",
             "-noListenAddrs",
+            "-tls=false",
             "-relay=false",
             "-relayService=false",
         ]

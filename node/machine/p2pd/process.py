@@ -220,6 +220,8 @@ def _arguments(options: P2pdOptions) -> list[str]:
         "relay": options.relay,
         "relayService": options.relay_service,
         "autoRelay": bool(options.trusted_relays),
+        # Every release prefers Noise. Go's TLS stack would only add to what strangers can reach.
+        "tls": False,
         "autonat": options.autonat,
         "natPortMap": options.nat_port_map,
         # Peer routing: without libp2p's Kademlia, a peer known only by its PeerID cannot be dialled,

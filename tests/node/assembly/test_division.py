@@ -51,3 +51,10 @@ def test_further_nodes_keep_their_state_until_the_run_is_restarted(start):
 def test_whole_models_and_nodes_that_host_nothing_stay_one_node(start):
     assert start("collective", device="cpu,cpu").division is None
     assert start(device="cpu,cpu", host=False).division is None
+
+
+def test_a_further_node_inherits_the_chosen_transport():
+    chosen = {"MURMURA_P2PD": "/opt/p2pd"}
+    environ = environment_for({}, chosen)
+    assert environ.items() >= chosen.items()
+    assert load(environ=environ | {"HOME": "/nowhere"}).config.device == "auto"
