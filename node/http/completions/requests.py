@@ -165,13 +165,16 @@ def _model(body: dict[str, Any]) -> str:
     return name if isinstance(name := body.get("model"), str) else ""
 
 
+_Effort: TypeAlias = Literal["none", "minimal", "low", "medium", "high", "xhigh", "max"]
+
+
 @dataclass(frozen=True, slots=True)
 class _Switches:
     """Other keys could replace the template itself, or its other arguments."""
 
     enable_thinking: bool | None = None
     thinking: bool | None = None
-    reasoning_effort: Literal["none", "minimal", "low", "medium", "high", "xhigh"] | None = None
+    reasoning_effort: _Effort | None = None
 
 
 def _switches(body: dict[str, Any]) -> Switches:

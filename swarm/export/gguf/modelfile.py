@@ -13,8 +13,10 @@ from typing import Final
 from murmura.swarm.data.chat.errors import UnsupportedError
 from murmura.swarm.data.chat.probes import ANSWER, SYSTEM, USER
 from murmura.swarm.inference.model import Renderer
+from murmura.swarm.inference.sampling import Sampling
 
 SUFFIX: Final = ".Modelfile"
+_SAMPLING: Final = ("temperature", "top_k", "top_p", "min_p")
 _TEMPLATE: Final = """\
 {{- $previous := "start" }}
 {{- range $index, $message := .Messages }}
@@ -34,18 +36,26 @@ _TEMPLATE: Final = """\
 
 
 def modelfile_of(
-    path: Path, render: Renderer | None, *, start: str, repetition_penalty: float
+    path: Path,
+    render: Renderer | None,
+    *,
+    start: str,
+    repetition_penalty: float,
+    sampling: Sampling | None = None,
 ) -> str:
     """Return the Modelfile for the GGUF file at `path`.
 
     Args:
       start: the text of the token that ollama itself puts before a prompt.
+      sampling: what `murmura chat` uses. By itself, ollama filters by top_k and top_p.
     """
     lines = [
         "# Written by `murmura export`. Use it with `ollama create NAME -f FILE`.",
         f'FROM "./{path.name}"',
         f"PARAMETER repeat_penalty {repetition_penalty:g}",  # ollama's default is 1.1
     ]
+    if sampling is not None:
+        lines += (f"PARAMETER {name} {getattr(sampling, name):.10g}" for name in _SAMPLING)
     if render and (template := _go_template(render, start)):
         lines.append(f'TEMPLATE """{template}"""')
     return "\n".join(lines) + "\n"

@@ -19,8 +19,9 @@ from murmura.swarm.export.huggingface.precision import converted
 from murmura.swarm.export.huggingface.saving import default_dtype, trained_format
 from murmura.swarm.export.huggingface.trained import TrainedModel
 from murmura.swarm.huggingface.hub import name_of
-from murmura.swarm.huggingface.language_model import processors_of, renderer_of
+from murmura.swarm.huggingface.language_model import processors_of, renderer_of, sampling_of
 from murmura.swarm.huggingface.stopping import answer_ends
+from murmura.swarm.inference.sampling import Sampling
 from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.folder import end_tokens, folder_of
 from murmura.swarm.model_files.offline import offline
@@ -73,6 +74,7 @@ def _modelfile(path: Path, source: Path, run: RunSpec) -> str:
         renderer_of(run.data.chat_format),
         start=tokenizer.decode(list(start_tokens(tokenizer))),
         repetition_penalty=next(filter(None, penalties), 1.0),
+        sampling=Sampling(**sampling_of(source)),
     )
 
 

@@ -74,7 +74,8 @@ def test_the_switch_for_thinking_is_followed_or_refused(tmp_path):
     run, parameters = tuned(base)
     save_model(tmp_path / "tuned", run, parameters, describe(run, 1))
     export = opened(tmp_path / "tuned")
-    assert prompt_of(export, reasoning_effort="low") == prompt_of(export)
+    for effort in "low", "max":
+        assert prompt_of(export, reasoning_effort=effort) == prompt_of(export)
     with pytest.raises(RequestError, match=r"enable_thinking .* --trust-chat-template"):
         prompt_of(export, **off)
 

@@ -1,5 +1,6 @@
 """GGUF export, as far as it can be checked without llama.cpp."""
 
+import json
 import weakref
 
 import pytest
@@ -59,6 +60,23 @@ def test_tekken_is_named_and_the_modelfile_has_the_default_system_message(tmp_pa
     assert 'FROM "./model.gguf"\nPARAMETER repeat_penalty 1\n' in modelfile
     assert "<|start_header_id|>system" in modelfile
     assert "<|begin_of_text|>" not in modelfile  # ollama adds it
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({}, "0.8 0 1 0"),
+        ({"do_sample": False}, "0 0 1 0"),
+        ({"do_sample": True, "temperature": 0.6, "top_k": 20, "top_p": 0.95}, "0.6 20 0.95 0"),
+    ],
+)
+def test_ollama_samples_as_chat_does(tmp_path, settings, expected):
+    base = write_family("smollm2", tmp_path / "base")
+    (base / "generation_config.json").write_text(json.dumps(settings))
+    save_gguf(file := tmp_path / "model.gguf", *tuned(base), step=1)
+    lines = file.with_suffix(".Modelfile").read_text().splitlines()
+    found = dict(line.split()[1:] for line in lines if line.startswith("PARAMETER"))
+    assert [found[name] for name in ("temperature", "top_k", "top_p", "min_p")] == expected.split()
 
 
 def test_only_one_tensor_is_held_at_a_time(tmp_path, monkeypatch):
