@@ -82,7 +82,7 @@ test-install: setup ## Install the last commit with only its declared dependenci
 # Each of these tests starts several daemons, so a further worker would starve them.
 test-processes: JOBS = $(shell nproc)
 test-processes: setup ## Every test that starts real processes, including the journeys.
-	$(PYTEST) -m "process and not soak"
+	$(PYTEST) -m process
 
 test-gpu: setup ## The tests of the simulated GPU on a real one.
 	$(BIN)/python -m tests.devices

@@ -1,4 +1,4 @@
-"""LoRA fine-tuning on one daemon, compared with TRL: `python -m benchmarks.finetune --json`.
+"""LoRA fine-tuning on one daemon, compared with TRL: `python -m benchmarks.finetune --json --data DIR`.
 
 Both make one pass over the same examples with the same hyperparameters, at the same time and on
 one core each. docs/results.md describes the method. Needs the extras `huggingface` and `benchmarks`.
@@ -23,7 +23,6 @@ from benchmarks.finetune.data import Example, copy_rows
 from benchmarks.workers import processor
 from murmura.swarm.hosting.threads import load_torch
 
-DATA: Final = Path(__file__).resolve().parents[2] / "../shared/data/gsm8k"
 TRAIN_ROWS: Final = 128
 TEST_ROWS: Final = 48
 RANK: Final = 16
@@ -35,8 +34,8 @@ AT_LEAST: Final = {"gain_ratio_to_trl": 0.97, "speed_ratio_to_trl": 1.35}
 @click.option(
     "--data",
     type=click.Path(path_type=Path),
-    default=DATA,
-    help="Directory with train.jsonl and test.jsonl. [default: ../shared/data/gsm8k from the checkout]",
+    required=True,
+    help="A directory with GSM8K's train.jsonl and test.jsonl.",
 )
 @click.option(
     "--model",

@@ -1,4 +1,4 @@
-"""Peers with several ranks, on CPUs: `python -m benchmarks.multi_device --json`.
+"""Peers with several ranks, on CPUs: `python -m benchmarks.multi_device --json --data DIR`.
 
 docs/results.md describes the method. Needs the extra `huggingface`, and two idle cores.
 """
@@ -17,7 +17,6 @@ from typing import Any, Final
 import click
 
 from benchmarks.bounds import outside
-from benchmarks.finetune.__main__ import DATA
 from benchmarks.finetune.data import copy_rows
 from benchmarks.multi_device import daemons, scripts
 from benchmarks.real_models.models import model_folder
@@ -40,8 +39,8 @@ _STEPS: Final = 12
 @click.option(
     "--data",
     type=click.Path(path_type=Path),
-    default=DATA,
-    help="Directory with GSM8K's train.jsonl. [default: ../shared/data/gsm8k from the checkout]",
+    required=True,
+    help="A directory with GSM8K's train.jsonl.",
 )
 @click.option("--model", default="HuggingFaceTB/SmolLM2-135M-Instruct", show_default=True)
 def main(*, as_json: bool, data: Path, model: str) -> None:

@@ -9,7 +9,8 @@ from tests.deploy.live.tools import CACHE, TOOLS, run
 
 def test_the_workflow_and_its_scripts_pass_actionlint():
     environment = os.environ | {"PATH": f"{TOOLS}{os.pathsep}{os.environ['PATH']}"}
-    run("actionlint", ".github/workflows/platforms.yaml", cwd=REPOSITORY, env=environment)
+    workflows = (REPOSITORY / ".github/workflows").iterdir()
+    run("actionlint", *map(str, workflows), cwd=REPOSITORY, env=environment)
 
 
 def test_the_types_hold_on_macos():
