@@ -17,7 +17,9 @@ _STORED: Final = "stored with the run"
 def model_name(run: RunSpec, state_dir: Path) -> str:
     if origin := run.model.published:
         return origin.name
-    return _place_name(run.model.folder, state_dir) if run.model.directory else "defined in code"
+    if run.model.directory:
+        return _place_name(run.model.folder, state_dir)
+    return "built-in byte transformer" if run.model.transformer else "defined in code"
 
 
 def data_name(run: RunSpec, place: str, state_dir: Path) -> str | None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from murmura.node.daemon.monitoring.sources import data_name
+from murmura.node.daemon.monitoring.sources import data_name, model_name
 from testkit.swarm.tiny import tiny_run
 
 
@@ -19,3 +19,7 @@ def test_a_name_has_no_local_path(tmp_path, place, name):
     (state := tmp_path / "state").mkdir()
     (state / "link").symlink_to(tmp_path / "letters")
     assert data_name(tiny_run(), str(tmp_path / place), state) == name
+
+
+def test_the_built_in_model_is_named(tmp_path):
+    assert model_name(tiny_run(), tmp_path) == "built-in byte transformer"
