@@ -1,4 +1,4 @@
-"""The codings of activations that training and generation share."""
+"""The codings of activations that pipelines, generation and remote experts share."""
 
 from __future__ import annotations
 
@@ -15,3 +15,9 @@ def flat_specs(coding: Literal["bfloat16", "int8"], elements: int) -> tuple[Tens
     if coding == "bfloat16":
         return (TensorSpec("bfloat16", (elements,)),)
     return TensorSpec("int8", (elements,)), TensorSpec("float32", (-(-elements // BLOCK),))
+
+
+def four_bit_specs(sequences: int, tokens: int, width: int) -> tuple[TensorSpec, ...]:
+    """Return the codes and the statistics of (sequences, tokens, width) values in int4."""
+    codes = TensorSpec("uint8", (sequences, tokens, -(-width // BLOCK) * BLOCK // 2))
+    return codes, TensorSpec("bfloat16", (sequences, 3 * width + 2 * tokens))

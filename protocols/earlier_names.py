@@ -285,6 +285,7 @@ MOVED: Final = {
     "swarm.pipeline.superseded": "swarm.pipeline.recovery.superseded",
     "swarm.pipeline.tally_host": "swarm.pipeline.stage.tally_host",
     "swarm.pipeline.trainer_shell": "swarm.pipeline.trainer.shell",
+    "swarm.pipeline.transfer.four_bits": "swarm.tensors.four_bits",
     "swarm.pipeline.audits.state_file": "swarm.pipeline.recovery.audits_file",
     "swarm.pipeline.vote_file": "swarm.pipeline.recovery.vote_file",
     "swarm.routing": "swarm.expert_library",

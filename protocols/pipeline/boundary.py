@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from murmura.protocols.activations import BLOCK as BLOCK
-from murmura.protocols.activations import flat_specs
+from murmura.protocols.activations import flat_specs, four_bit_specs
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.settings import Activations
 
@@ -14,5 +14,4 @@ def encoded_specs(
     """Return the tensors that encode (sequences, tokens, width) values. `kind` is not "exact"."""
     if kind == "bfloat16" or kind == "int8":
         return flat_specs(kind, sequences * tokens * width)
-    codes = TensorSpec("uint8", (sequences, tokens, -(-width // BLOCK) * BLOCK // 2))
-    return codes, TensorSpec("bfloat16", (sequences, 3 * width + 2 * tokens))
+    return four_bit_specs(sequences, tokens, width)

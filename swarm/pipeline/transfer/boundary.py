@@ -19,9 +19,9 @@ from murmura.swarm.calls import WireTensor
 from murmura.swarm.data.sequences import IGNORED
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.memory import is_device_full
-from murmura.swarm.pipeline.transfer import four_bits
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor
 from murmura.swarm.pipeline.transfer.shapes import as_sent
+from murmura.swarm.tensors import four_bits
 from murmura.swarm.tensors.wire import check_finite_untrusted, from_wire, tensor_untrusted, to_wire
 
 _CODECS: Final[dict[str, Codec]] = {"bfloat16": CODECS["bfloat16"], "int8": Int8(BLOCK)}

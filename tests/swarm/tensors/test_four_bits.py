@@ -8,7 +8,7 @@ import pytest
 import torch
 
 from murmura.protocols.pipeline.boundary import encoded_specs
-from murmura.swarm.pipeline.transfer.four_bits import ERROR, decode, encode
+from murmura.swarm.tensors.four_bits import ERROR, decode, encode
 from murmura.swarm.tensors.wire import spec_of
 
 
