@@ -44,8 +44,10 @@ class Exchange:
     result: Result | None = None
     versions: Sequence[int] = ()
     ticket: int = 0
+    wires: Sequence[WireTensor] = ()
+    """The encoded rows. A backward call may begin with those of its forward call."""
     error: Exception | None = None
-    """A failure of this node's own experts that waiting would not end. A peer is not believed."""
+    """A failure of this node's own experts or device that waiting would not end. A peer is not believed."""
     refusal: str = ""
     """What a peer answered in place of a result, escaped."""
 
@@ -101,16 +103,25 @@ class LayerCalls:
             exchange.error = error  # the waiting pass itself holds the memory
 
     async def _remote(self, exchange: Exchange) -> None:
-        wires = await self.resources.codec.run_own(self.local.codec.encode_rows, exchange.rows)
+        encode = self.local.codec.encode_rows
+        try:
+            exchange.wires = await self.resources.codec.run_own(
+                encode, exchange.rows, exchange.wires
+            )
+        except RuntimeError as error:  # the trainer handles those of its device
+            exchange.error = error
+            return
         kind = kind_of(BACKWARD if exchange.call.backward else FORWARD, exchange.rows.x.nbytes)
         began_s = trio.current_time()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cancel_if_down, exchange, kind, nursery.cancel_scope)
             try:
-                await self._ask(exchange, wires)
+                await self._ask(exchange)
                 self.peer.dispatch.answered(exchange.host, kind, trio.current_time() - began_s)
             except CALL_FAILURES as error:
                 self._failed(exchange, error)
+            except RuntimeError as error:
+                exchange.error = error
             nursery.cancel_scope.cancel()
 
     async def _cancel_if_down(self, exchange: Exchange, kind: str, call: trio.CancelScope) -> None:
@@ -122,12 +133,12 @@ class LayerCalls:
             await trio.sleep(_LOOK_S)
         call.cancel()
 
-    async def _ask(self, exchange: Exchange, wires: Sequence[WireTensor]) -> None:
+    async def _ask(self, exchange: Exchange) -> None:
         caller = self.resources.caller
-        answer = await self._send(exchange.host, exchange.call, wires)
+        answer = await self._send(exchange.host, exchange.call, exchange.wires)
         with caller.guard.blaming(exchange.host):
             exchange.result = await self.resources.codec.run_own(
-                self._result_untrusted, exchange, wires, answer
+                self._result_untrusted, exchange, answer
             )
         exchange.versions = answer.message.versions
         exchange.ticket = answer.message.ticket
@@ -147,11 +158,9 @@ class LayerCalls:
                 raise
         return await self._send(host, replace(call, ticket=0), wires)
 
-    def _result_untrusted(
-        self, exchange: Exchange, wires: Sequence[WireTensor], answer: Response[LayerReply]
-    ) -> Result:
+    def _result_untrusted(self, exchange: Exchange, answer: Response[LayerReply]) -> Result:
         """On the codec thread."""
-        request = LayerRequest(exchange.call, exchange.rows, wires)
+        request = LayerRequest(exchange.call, exchange.rows, exchange.wires)
         copies = zip(self._uids(exchange), exchange.call.generations, strict=True)
         sources = [Source(uid, exchange.host, generation) for uid, generation in copies]
         return LayerResponse(self.local.codec, request, answer).screened(self.samples, sources)

@@ -15,14 +15,15 @@ import torch
 import trio
 from torch import Tensor
 
-from murmura.moe.huggingface.layer import Tickets
+from murmura.moe.huggingface.layer import Ticket, Tickets
 from murmura.moe.huggingface.rows import Result, Rows
 from murmura.moe.layer import LayerStats
 from murmura.moe.layer_calls import Exchange, LayerCalls
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.layer_calls import BackwardPass, LayerCall, Microbatch
+from murmura.swarm.hosting.device import send
 from murmura.swarm.hosting.errors import NonFiniteError, StepInterruptedError
-from murmura.swarm.hosting.finite import largest_of
+from murmura.swarm.hosting.finite import largest, largest_of
 from murmura.swarm.hosting.module import GRADIENT_MAX
 from murmura.swarm.hosting.progress import advance, check_interrupt, mark_waiting
 
@@ -87,7 +88,7 @@ class LayerClient:
         grad_weights = torch.zeros_like(work.rows.weights)
         try:
             for index, result in self._results(work):
-                values.index_add_(0, index, result.values)
+                values.index_add_(0, send(index, values.device), result.values)
                 if result.grad_weights is not None:
                     grad_weights.index_add_(0, index, result.grad_weights)
         except NonFiniteError:
@@ -97,8 +98,9 @@ class LayerClient:
     def _results(self, work: _Pass) -> Iterator[tuple[Tensor, Result]]:
         """Yield the hosts' results with the indices of their rows. Raises NonFiniteError."""
         rows = work.rows
-        sent = [each for each in (rows.weights, rows.x, rows.grad_y) if each is not None]
-        if not largest_of(sent) <= GRADIENT_MAX:  # hosts would blame us
+        on_device = [each for each in (rows.x, rows.grad_y) if each is not None]
+        sizes = largest(rows.weights), largest_of(on_device)
+        if not all(size <= GRADIENT_MAX for size in sizes):  # hosts would blame us
             raise NonFiniteError("the trunk has diverged")
         pending = set(rows.choices.flatten().tolist())
         while True:
@@ -111,7 +113,7 @@ class LayerClient:
                     advance()
                     if exchange.call.keep and work.tickets is not None:
                         key = _share(exchange.host, pending.intersection(exchange.call.experts))
-                        work.tickets[key] = exchange.ticket
+                        work.tickets[key] = Ticket(exchange.ticket, exchange.wires)
                     pending -= set(exchange.call.experts)
                     work.versions.update(zip(exchange.call.experts, exchange.versions, strict=True))
                     yield index, exchange.result
@@ -127,21 +129,21 @@ class LayerClient:
             if not (wanted := list(pending & generations.keys())):
                 continue
             backward = None
-            ticket = 0
+            ticket = Ticket()
             if work.microbatch is not None:
                 versions = tuple(work.versions.get(expert, 0) for expert in generations)
                 backward = BackwardPass(work.microbatch, versions)
-                ticket = (work.tickets or {}).pop(_share(host, wanted), 0)
+                ticket = (work.tickets or {}).pop(_share(host, wanted), ticket)
             call = LayerCall(
                 work.layer,
                 tuple(generations),
                 tuple(generations.values()),
                 backward,
                 keep=backward is None and work.tickets is not None,
-                ticket=ticket,
+                ticket=ticket.number,
             )
             index, rows = work.rows.restricted(torch.isin(work.rows.choices, torch.tensor(wanted)))
-            yield index, Exchange(host, call, rows)
+            yield index, Exchange(host, call, rows, wires=ticket.wires)
 
     def _pause(self) -> None:
         if self.is_leaving:

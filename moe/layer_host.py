@@ -10,6 +10,7 @@ import logging
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from itertools import islice
 from typing import Final, TypeAlias, TypeVar
 
 import torch
@@ -110,62 +111,72 @@ class LayerHost:
     def _answer(
         self, experts: Experts, call: LayerCall, peer: PeerID, wires: Sequence[WireTensor]
     ) -> Answer:
+        device = experts[call.experts[0]].hosted.device
         grad_y: Tensor | None
         if call.ticket:
             if (work := self._take(experts, call, peer)) is None:
                 raise Refusal("input-gone", "this node has not kept that forward pass")
-            grad_y = self.codec.values_untrusted(wires, work.row_count)
+            grad_y = self.codec.values_untrusted(wires, work.row_count, device)
         else:
-            rows = self.codec.rows_untrusted(wires, call)
+            rows = self.codec.rows_untrusted(wires, call, device)
             work, grad_y = ExpertPass(_modules(experts), rows), rows.grad_y
         if grad_y is None:
-            reply, result = self._forward(work, call, peer)
-        else:
-            reply, result = self._backward(experts, work, call, grad_y)
-        return LAYER.answer(reply, self.codec.encode_result(result))
+            return LAYER.answer(*self._forward(work, call, peer, self.codec.encode_result))
+        return LAYER.answer(*self._backward(experts, work, call, grad_y, self.codec.encode_result))
 
     def _apply(self, experts: Experts, call: LayerCall, rows: Rows) -> tuple[LayerReply, Result]:
+        def beside_rows(result: Result) -> Result:
+            return replace(result, values=result.values.to(rows.x.device))
+
         work = self._take(experts, call, None) or ExpertPass(_modules(experts), rows)
         if rows.grad_y is None:
-            return self._forward(work, call, None)
-        return self._backward(experts, work, call, rows.grad_y)
+            return self._forward(work, call, None, beside_rows)
+        return self._backward(experts, work, call, rows.grad_y, beside_rows)
 
     def _take(self, experts: Experts, call: LayerCall, caller: PeerID | None) -> ExpertPass | None:
         work = self.kept.take(caller, call.ticket)
         return work if work is not None and work.experts == _modules(experts) else None
 
     def _forward(
-        self, work: ExpertPass, call: LayerCall, caller: PeerID | None
-    ) -> tuple[LayerReply, Result]:
+        self, work: ExpertPass, call: LayerCall, caller: PeerID | None, pack: Callable[[Result], T]
+    ) -> tuple[LayerReply, T]:
         self.kept.expire()
         byte_count = work.kept_bytes(self._spec.hidden)
         keeps = call.keep and self.kept.has_room(byte_count, work.experts[call.experts[0]].device)
-        result = work.forward(keeps=keeps)
+        packed = pack(work.forward(keeps=keeps))
         ticket = self.kept.add(caller, work, byte_count) if keeps else 0
-        return LayerReply(_versions(work, call), ticket), result
+        return LayerReply(_versions(work, call), ticket), packed
 
     def _backward(
-        self, experts: Experts, work: ExpertPass, call: LayerCall, grad_y: Tensor
-    ) -> tuple[LayerReply, Result]:
+        self,
+        experts: Experts,
+        work: ExpertPass,
+        call: LayerCall,
+        grad_y: Tensor,
+        pack: Callable[[Result], T],
+    ) -> tuple[LayerReply, T]:
         """A stale gradient is passed on, but trains no expert."""
         assert call.backward is not None
         microbatch = call.backward.microbatch
         result, gradients = work.backward(grad_y)
+        packed = pack(result)  # first, because a call that runs out of memory is repeated
+        lengths = _lengths(gradients)
         for (index, expert), version in zip(experts.items(), call.backward.versions, strict=True):
             if self._server.admits_gradient(expert, expert.epoch, version):
-                self._accumulate(expert, gradients.pop(index, ()), microbatch)
+                self._accumulate(
+                    expert, gradients.pop(index, ()), lengths.get(index, 0.0), microbatch
+                )
             is_due = expert.sequences >= self._run.training.batch - _ROUNDING
             if is_due and not self._server.is_final:
                 self._step(expert, microbatch.step)
-        return LayerReply(_versions(work, call)), result
+        return LayerReply(_versions(work, call)), packed
 
     def _accumulate(
-        self, expert: Expert, gradients: Sequence[Tensor], microbatch: Microbatch
+        self, expert: Expert, gradients: Sequence[Tensor], length: float, microbatch: Microbatch
     ) -> None:
         """Clip each call's gradient, so that a faulty trainer cannot drown out the others."""
         sequences = min(microbatch.sequences, self._run.training.batch)
         limit = sequences * (self._run.optimizer.clip_norm or GRADIENT_MAX)
-        length = math.hypot(*map(torch.linalg.vector_norm, gradients))
         if not math.isfinite(length):
             return
         if length > limit:
@@ -180,6 +191,13 @@ class LayerHost:
         expert.sequences = 0.0
         expert.hosted.apply(gradient, rate=self._spec.expert_rate * rate)
         expert.stats.steps += 1
+
+
+def _lengths(gradients: Mapping[int, Sequence[Tensor]]) -> dict[int, float]:
+    """Return the norm of each expert's gradient, with one wait for the device."""
+    norms = [torch.linalg.vector_norm(each) for own in gradients.values() for each in own]
+    found = iter(torch.stack(norms).tolist() if norms else ())
+    return {index: math.hypot(*islice(found, len(own))) for index, own in gradients.items()}
 
 
 def _modules(experts: Experts) -> dict[int, HostedModule]:

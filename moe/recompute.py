@@ -15,7 +15,9 @@ from murmura.protocols.moe.checks.standing import Verdict
 from murmura.swarm.hosting.module import HostedModule
 
 _FAR: Final = 0.15
-"""Tolerance relative to the result's norm. A host that computes in bfloat16 is within 0.02."""
+"""Tolerance relative to the result's norm. A host that computes in bfloat16 is within 0.02, and
+the typical error of 4-bit rows takes 0.1.
+"""
 _NEGLIGIBLE: Final = 1e-6
 """Relative to the input. Devices disagree on the tails of activation functions."""
 

@@ -50,7 +50,7 @@ class Sample:
     """(R,), if the host scales the output."""
     grad_weights: Tensor | None = None
     rounding: float = 0.0
-    """Bounds the norm of the error that encoding has added to `values`."""
+    """The norm of the error in `values` that encoding explains, besides a check's tolerance."""
 
 
 @dataclass(slots=True)

@@ -16,7 +16,7 @@ from murmura.moe.huggingface.grouped_experts import apply_experts
 from murmura.moe.huggingface.model import GatedExpert
 from murmura.moe.huggingface.rows import Result, Rows
 from murmura.protocols.moe.layer_calls import SKIPPED
-from murmura.swarm.hosting.device import precision
+from murmura.swarm.hosting.device import precision, send
 from murmura.swarm.hosting.finite import require_finite
 from murmura.swarm.hosting.module import HostedModule
 
@@ -32,7 +32,7 @@ class _Graph:
 
 
 class ExpertPass:
-    """`experts` are by their index, on one device. Both passes raise NonFiniteError."""
+    """`experts` are by their index, on the device of the results. Both passes raise NonFiniteError."""
 
     def __init__(self, experts: Mapping[int, HostedModule], rows: Rows) -> None:
         self.experts = experts
@@ -43,9 +43,9 @@ class ExpertPass:
         is_used = chosen != SKIPPED
         indices, counts = chosen[is_used].unique_consecutive(return_counts=True)  # type: ignore[no-untyped-call]
         self._counts: dict[int, int] = dict(zip(indices.tolist(), counts.tolist(), strict=True))
-        self._slots = slots[is_used].to(device)  # (P,)
+        self._slots = send(slots[is_used], device)  # (P,)
         self._rows = self._slots // self._k
-        self._weights = rows.weights.detach().to(device).flatten()[self._slots, None]
+        self._weights = send(rows.weights.detach(), device).flatten()[self._slots, None]
         self._x = rows.x.detach().to(device).index_select(0, self._rows)  # (P, C)
         self._graph: _Graph | None = None
 
@@ -61,7 +61,7 @@ class ExpertPass:
         self._graph = graph if keeps else None
         y = self._by_row(graph.y.detach() * self._weights)
         require_finite(y)
-        return Result(y.cpu())
+        return Result(y)
 
     @torch.enable_grad()
     def backward(self, grad_y: Tensor) -> tuple[Result, dict[int, Sequence[Tensor]]]:
@@ -74,7 +74,7 @@ class ExpertPass:
         grad_weights = grad_x.new_zeros(self.row_count * self._k)
         grad_weights[self._slots] = grad_y.mul_(graph.y.detach()).sum(dim=1)
         require_finite(grad_x, grad_weights)
-        result = Result(grad_x.cpu(), grad_weights.view(-1, self._k).cpu())
+        result = Result(grad_x, grad_weights.view(-1, self._k).cpu())
         return result, {i: [next(gradients) for _ in self.experts[i].weights] for i in self._counts}
 
     def _take_graph(self) -> _Graph:

@@ -6,24 +6,24 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-import torch.nn.functional as F
+import torch
 from torch import Tensor
 
+from murmura.moe.huggingface.row_codings import CODINGS
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.moe.layer_calls import SKIPPED, VALUES_MAX, LayerCall
 from murmura.protocols.moe.settings import MoeSpec
-from murmura.swarm.averaging.codecs import CODECS, Codec, Int8
 from murmura.swarm.calls import WireTensor
+from murmura.swarm.hosting.device import send
 from murmura.swarm.tensors.wire import check_finite_untrusted, tensor_untrusted, to_wire
 
-_BLOCK: Final = 64
-_CODECS: Final[dict[str, Codec]] = {"bfloat16": CODECS["bfloat16"], "int8": Int8(block=_BLOCK)}
+_CPU: Final = torch.device("cpu")
 
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """The input of a layer's experts, on the CPU."""
+    """The input of a layer's experts. `choices` and `weights` are on the CPU, the rest on any device."""
 
     choices: Tensor
     """(R, k) int64"""
@@ -38,9 +38,10 @@ class Rows:
         """Return the indices of the rows with a `used` (R, k) choice, and those rows."""
         index = used.any(dim=1).nonzero().flatten()
         choices = self.choices.where(used, SKIPPED)
-        grad_y = None if self.grad_y is None else self.grad_y.index_select(0, index)
+        on_device = send(index, self.x.device)
+        grad_y = None if self.grad_y is None else self.grad_y.index_select(0, on_device)
         return index, Rows(
-            choices[index], self.weights[index], self.x.index_select(0, index), grad_y
+            choices[index], self.weights[index], self.x.index_select(0, on_device), grad_y
         )
 
 
@@ -49,30 +50,37 @@ class Result:
     values: Tensor
     """(R, C): y in a forward pass, and grad_x in a backward pass."""
     grad_weights: Tensor | None = None
-    """(R, k)"""
+    """(R, k), on the CPU."""
 
 
 class RowCodec:
-    """The `_untrusted` methods raise RemoteProtocolError only."""
+    """Works on the rows' device. The `_untrusted` methods blame a peer with RemoteProtocolError."""
 
     def __init__(self, spec: MoeSpec, width: int) -> None:
-        self._codec = _CODECS[spec.activations]
+        self._name = spec.activations
+        self._coding = CODINGS[spec.activations]
         self.k = spec.k
         self.width = width
         self.rows_max = VALUES_MAX // max(width, spec.k)
 
-    def encode_rows(self, rows: Rows) -> list[WireTensor]:
-        wires = [to_wire(rows.choices.short()), to_wire(rows.weights)]
-        wires += self._codec.encode(rows.x.flatten())
+    def encode_rows(self, rows: Rows, forward: Sequence[WireTensor] = ()) -> list[WireTensor]:
+        """`forward` has the same rows as encoded for their forward pass, if that was kept."""
+        wires = list(forward) or [
+            to_wire(rows.choices.short()),
+            to_wire(rows.weights),
+            *self._coding.encode(rows.x, is_answer=False),
+        ]
         if rows.grad_y is not None:
-            wires += self._codec.encode(rows.grad_y.flatten())
+            wires += self._coding.encode(rows.grad_y, is_answer=False)
         return wires
 
     def gradient_of(self, wires: Sequence[WireTensor]) -> Sequence[WireTensor]:
         """Return grad_y of the encoded rows of a backward pass."""
-        return wires[-len(self._codec.specs(1)) :]
+        return wires[-len(self._coding.specs(1, self.width, is_answer=False)) :]
 
-    def rows_untrusted(self, wires: Sequence[WireTensor], call: LayerCall) -> Rows:
+    def rows_untrusted(
+        self, wires: Sequence[WireTensor], call: LayerCall, device: torch.device = _CPU
+    ) -> Rows:
         count = wires[0].spec.shape[0] if len(wires) > 2 and wires[0].spec.shape else 0
         if not 0 < count <= self.rows_max:
             raise RemoteProtocolError(f"a call must have 1 to {self.rows_max} rows")
@@ -82,41 +90,46 @@ class RowCodec:
         weights = self._weights_untrusted(wires[1], count)
         values = wires[2:]
         if call.backward is None:
-            return Rows(choices.long(), weights, self.values_untrusted(values, count))
+            return Rows(choices.long(), weights, self.values_untrusted(values, count, device))
         half = len(values) // 2
-        x = self.values_untrusted(values[:half], count)
-        return Rows(choices.long(), weights, x, self.values_untrusted(values[half:], count))
+        x = self.values_untrusted(values[:half], count, device)
+        return Rows(choices.long(), weights, x, self.values_untrusted(values[half:], count, device))
 
     def encode_result(self, result: Result) -> list[WireTensor]:
-        wires = list(self._codec.encode(result.values.flatten()))
+        wires = list(self._coding.encode(result.values, is_answer=True))
         if result.grad_weights is not None:
             wires.append(to_wire(result.grad_weights))
         return wires
 
     def result_untrusted(self, wires: Sequence[WireTensor], rows: Rows) -> Result:
         count = len(rows.x)
+        encoded = wires if rows.grad_y is None else wires[:-1]
+        values = self.values_untrusted(encoded, count, rows.x.device, is_answer=True)
         if rows.grad_y is None:
-            return Result(self.values_untrusted(wires, count))
-        grad_x = self.values_untrusted(wires[:-1], count)
+            return Result(values)
         grad_weights = self._weights_untrusted(wires[-1], count)
-        return Result(grad_x, grad_weights.where(rows.choices != SKIPPED, 0.0))
+        return Result(values, grad_weights.where(rows.choices != SKIPPED, 0.0))
 
-    def rounding(self, values: Tensor) -> Tensor:
-        """Bound the norm (R,) of each decoded row's error. An int8 block may span several rows."""
-        blocks = F.pad(values.abs().flatten(), (0, -values.numel() % _BLOCK)).view(-1, _BLOCK)
-        errors = (blocks.amax(dim=1, keepdim=True) / 254).expand_as(blocks)  # bfloat16 errs less
-        lengths: Tensor = errors.flatten()[: values.numel()].view_as(values).norm(dim=1)
-        return lengths
+    def rounding(self, wires: Sequence[WireTensor], result: Result) -> Tensor:
+        """Return `RowCoding.rounding` for a result that was decoded from these tensors."""
+        return self._coding.rounding(wires, result.values)
 
     def _weights_untrusted(self, wire: WireTensor, count: int) -> Tensor:
         return tensor_untrusted(wire, TensorSpec("float32", (count, self.k)), "weights")
 
-    def values_untrusted(self, wires: Sequence[WireTensor], count: int) -> Tensor:
-        elements = count * self.width
-        if tuple(wire.spec for wire in wires) != self._codec.specs(elements):
+    def values_untrusted(
+        self,
+        wires: Sequence[WireTensor],
+        count: int,
+        device: torch.device = _CPU,
+        *,
+        is_answer: bool = False,
+    ) -> Tensor:
+        specs = self._coding.specs(count, self.width, is_answer=is_answer)
+        if tuple(wire.spec for wire in wires) != specs:
             raise RemoteProtocolError(
-                f"expected {count} rows of {self.width} values in {self._codec.name}"
+                f"expected {count} rows of {self.width} values in {self._name}"
             )
-        values = self._codec.decode(wires, elements).view(count, self.width)
+        values = self._coding.decode(wires, count, self.width, device)
         check_finite_untrusted(values, "a row")
         return values

@@ -8,7 +8,8 @@
 
 `choices` is (rows, k) int16: the index of an expert of the call, or SKIPPED. `weights` and its
 gradient are (rows, k) float32. The others are (rows, width), encoded as `moe.activations` says. y is
-the weighted sum of the chosen experts' outputs.
+the weighted sum of the chosen experts' outputs. In int4, y and grad_x are followed by (rows,) uint8:
+the error of each row, in 255ths of its decoded length.
 
 A host may keep a forward pass if asked, and then replies with a ticket for one use by that caller.
 If it has dropped the pass since, it refuses with `input-gone`. A call without a ticket needs no

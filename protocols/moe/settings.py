@@ -139,8 +139,10 @@ class MoeSpec:
     """Minimum interval between batches."""
     recipe: Literal["", "pretraining", "fine-tuning"] = ""
     """As `gossip.recipe`: trainers divide the run's steps, batch and data. They end with one trunk."""
-    activations: Literal["int8", "bfloat16"] = "int8"
-    """The encoding of the rows and gradients that go to and from a Hugging Face model's experts."""
+    activations: Literal["int8", "bfloat16", "int4"] = "int8"
+    """The encoding of the rows and gradients that go to and from a Hugging Face model's experts.
+    `int4` has about half the traffic of `int8`, and changes each row by about a tenth.
+    """
     microbatches: Annotated[int, Range(1, 16)] = 2
     """With a Hugging Face model, the microbatches in flight: one computes while the others wait."""
     keep_activations: bool = False

@@ -13,6 +13,7 @@ from murmura.protocols.averaging.messages import MEMBERS_MAX
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.swarm.calls import WireTensor
+from murmura.swarm.hosting.device import send
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.finite import is_finite, largest
 from murmura.swarm.tensors import e3m0
@@ -21,6 +22,7 @@ from murmura.swarm.tensors.wire import from_wire, to_wire
 BLOCK: Final = 1024
 """Elements per scale in `int8`. This adds 0.4% and confines an outlier's effect to its block."""
 _FLOAT16_MAX: Final = 65504.0
+_CPU: Final = torch.device("cpu")
 
 
 class Codec(Protocol):
@@ -96,8 +98,10 @@ class Plain:
             values = values.clamp(-_FLOAT16_MAX, _FLOAT16_MAX)
         return (to_wire(values.to(self._dtype)),)
 
-    def decode(self, tensors: Sequence[WireTensor], elements: int) -> Tensor:
-        return from_wire(tensors[0]).to(torch.float32)
+    def decode(
+        self, tensors: Sequence[WireTensor], elements: int, device: torch.device = _CPU
+    ) -> Tensor:
+        return send(from_wire(tensors[0]), device).to(torch.float32)
 
 
 class Int8:
@@ -129,9 +133,11 @@ class Int8:
             quantized[start:end].view(rows, -1).copy_(rounded)
         return to_wire(quantized), to_wire(scales)
 
-    def decode(self, tensors: Sequence[WireTensor], elements: int) -> Tensor:
-        quantized = from_wire(tensors[0])
-        scales = from_wire(tensors[1])
+    def decode(
+        self, tensors: Sequence[WireTensor], elements: int, device: torch.device = _CPU
+    ) -> Tensor:
+        quantized = send(from_wire(tensors[0]), device)
+        scales = send(from_wire(tensors[1]), device)
         values = quantized.to(torch.float32)
         for start, end, rows in self._pieces(elements):
             first = start // self._block

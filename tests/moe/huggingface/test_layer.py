@@ -13,7 +13,8 @@ from hypothesis import strategies as st
 
 from murmura.moe.huggingface import expert_pass
 from murmura.moe.huggingface.grouped_experts import apply_experts
-from murmura.moe.huggingface.rows import _CODECS, RowCodec, Rows
+from murmura.moe.huggingface.row_codings import CODINGS, Flat
+from murmura.moe.huggingface.rows import RowCodec, Rows
 from murmura.moe.recompute import judge
 from murmura.moe.samples import Source
 from murmura.moe.server import build_expert
@@ -52,7 +53,7 @@ def before_experts(monkeypatch, hook):
 @pytest.mark.parametrize("rows_max", [1000, 20])
 def test_a_step_equals_that_of_the_whole_model(run, rows_max, monkeypatch):
     """Without rounding, which may change a router's choice."""
-    monkeypatch.setitem(_CODECS, "int8", CODECS["float32"])
+    monkeypatch.setitem(CODINGS, "int8", Flat(CODECS["float32"]))
 
     async def script(team):
         team.client.rows_max = rows_max
