@@ -14,6 +14,7 @@ from torch import Tensor, nn
 from murmura.moe.peer import ExpertPeer, PeerSettings
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.moe.layer_calls import LAYER_LIMITS
 from murmura.protocols.moe.messages import EXPERT_SERVICE
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.replies import Hello
@@ -34,7 +35,7 @@ SGD = SgdSpec(kind="sgd", lr=0.1, momentum=0.0, weight_decay=0.0)
 SETTINGS = PeerSettings(refresh_s=0.1, floor_s=0.5, ceiling_s=5.0, clip_norm=0.0, staleness_max=8)
 PATIENT = replace(SETTINGS, floor_s=PATIENCE_S, ceiling_s=PATIENCE_S)
 """For tests in real time. The first backward pass of a process imports libraries for seconds."""
-LIMITS = Limits(header_bytes_max=4096, body_bytes_max=1 << 24, tensors_max=3)
+LIMITS = Limits(header_bytes_max=4096, body_bytes_max=1 << 24, tensors_max=LAYER_LIMITS.tensors_max)
 
 T = TypeVar("T")
 
