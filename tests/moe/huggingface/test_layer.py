@@ -4,6 +4,7 @@ import itertools
 import math
 from contextlib import suppress
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 import torch
@@ -14,7 +15,7 @@ from hypothesis import strategies as st
 from murmura.moe.huggingface import expert_pass
 from murmura.moe.huggingface.grouped_experts import apply_experts
 from murmura.moe.huggingface.row_codings import CODINGS, Flat
-from murmura.moe.huggingface.rows import RowCodec, Rows
+from murmura.moe.huggingface.rows import Result, RowCodec, Rows
 from murmura.moe.recompute import judge
 from murmura.moe.samples import Source
 from murmura.moe.server import build_expert
@@ -38,6 +39,10 @@ pytestmark = pytest.mark.trio
 @pytest.fixture(scope="module")
 def run(tmp_path_factory):
     return plain_run(tmp_path_factory.mktemp("run"))
+
+
+def with_coding(run, activations):
+    return replace(run, table=replace(run.table, activations=activations))
 
 
 def before_experts(monkeypatch, hook):
@@ -85,10 +90,11 @@ def test_a_row_goes_once_to_a_host_with_two_of_its_experts(run, activations):
         assert bodies == [(activations, (rows.x.numel(),))]
         assert error_of(y, sum(team.expert(i).hosted.module(rows.x) for i in (1, 2)) / 2) < 0.03
 
-    play(replace(run, table=replace(run.table, activations=activations)), script)
+    play(with_coding(run, activations), script)
 
 
-def test_a_kept_pass_gives_the_gradients_of_a_recomputed_one(run, monkeypatch):
+@pytest.mark.parametrize("activations", ["int8", "int4"])
+def test_a_kept_pass_gives_the_gradients_of_a_recomputed_one(run, monkeypatch, activations):
     async def script(team):
         bodies, passes = [], []
 
@@ -115,7 +121,7 @@ def test_a_kept_pass_gives_the_gradients_of_a_recomputed_one(run, monkeypatch):
             assert max(map(error_of, found, await in_thread(*call))) < 0.02
         assert not team.nodes[0].peer.network.absent
 
-    play(run, script)
+    play(with_coding(run, activations), script)
 
 
 def test_a_run_of_an_earlier_release_sends_only_the_keys_that_it_knows(run):
@@ -235,14 +241,39 @@ def test_a_huge_gradient_is_clipped_and_a_stale_or_faulty_one_trains_nothing(run
     play(replace(run, optimizer=replace(run.optimizer, clip_norm=1.0)), script)
 
 
+@pytest.mark.parametrize("failing", ["encode_rows", "result_untrusted"])
+def test_a_trainer_without_memory_for_its_codec_blames_no_host(run, monkeypatch, failing):
+    async def script(team):
+        monkeypatch.setattr(RowCodec, failing, mock.Mock(side_effect=torch.OutOfMemoryError))
+        with pytest.raises(torch.OutOfMemoryError):
+            await in_thread(team.client.forward, 0, team.rows(1, 3))
+        assert not team.nodes[0].guard.faults()
+
+    play(run, script)
+
+
+def test_a_host_without_memory_for_its_answer_counts_the_repeated_call_once(run):
+    async def script(team):
+        codec = team.hosts[2].codec
+        failures = [torch.OutOfMemoryError, mock.DEFAULT]
+        codec.encode_result = mock.Mock(wraps=codec.encode_result, side_effect=failures)
+        rows = team.rows(0, 3)
+        call = 0, replace(rows, grad_y=rows.x), {0: 0, 3: 0}, Microbatch(2.0, 0)
+        await in_thread(team.client.backward, *call)
+        assert (codec.encode_result.call_count, team.expert(3).sequences) == (2, 2.0)
+
+    play(run, script)
+
+
+@pytest.mark.parametrize("activations", ["int8", "int4"])
 @seed(1)
 @settings(max_examples=100, deadline=None)
 @given(st.data())
-def test_any_body_is_decoded_or_blamed_on_its_sender(data):
-    codec = RowCodec(MoeSpec(), width=2)
+def test_any_body_is_decoded_or_blamed_on_its_sender(activations, data):
+    codec = RowCodec(MoeSpec(activations=activations), width=2)
     call = LayerCall(0, (0, 1), (1, 1), BackwardPass(Microbatch(1.0, 0), (0, 0)))
     sent = Rows(torch.tensor([[0, 1]]), *torch.ones(3, 1, 2))
-    wires = codec.encode_rows(sent)
+    wires = codec.encode_rows(sent) + codec.encode_result(Result(sent.x, sent.weights))
     place = data.draw(st.integers(0, len(wires) - 1))
     size = wires[place].data.nbytes
     damaged = replace(
@@ -250,7 +281,8 @@ def test_any_body_is_decoded_or_blamed_on_its_sender(data):
     )
     wires[place] = damaged
     order = data.draw(
-        st.just(range(6)) | st.just((2, 3, 1)) | st.lists(st.integers(0, 5), max_size=6)
+        st.sampled_from([range(6), range(6, len(wires))])
+        | st.lists(st.integers(0, len(wires) - 1), max_size=6)
     )
     body = [wires[index] for index in order]
     with suppress(RemoteProtocolError):
@@ -278,7 +310,8 @@ def verdicts(team, samples, *states):
     return judge(copy.hosted, states or [team.expert(3).hosted.snapshot()], samples)
 
 
-def test_each_fault_fails_its_check_and_only_an_oversized_gradient_is_dropped(run):
+@pytest.mark.parametrize("activations", ["int8", "int4"])
+def test_each_fault_fails_its_check_and_only_an_oversized_gradient_is_dropped(run, activations):
     async def script(team):
         torch.manual_seed(0)
         rows = team.rows(0, 3)
@@ -294,10 +327,11 @@ def test_each_fault_fails_its_check_and_only_an_oversized_gradient_is_dropped(ru
         negated = replace(sample, grad_weights=-sample.grad_weights)
         assert verdicts(team, [sample, negated]) == [Verdict.RIGHT, Verdict.WRONG]
 
-    play(run, script)
+    play(with_coding(run, activations), script)
 
 
-def test_rounding_and_a_stale_backup_fail_no_check(run):
+@pytest.mark.parametrize("activations", ["int8", "int4"])
+def test_rounding_and_a_stale_backup_fail_no_check(run, activations):
     """The only row that can be sampled shares its int8 block with a far larger one."""
 
     async def script(team):
@@ -316,4 +350,4 @@ def test_rounding_and_a_stale_backup_fail_no_check(run):
         assert verdicts(team, samples, stale, hosted.snapshot()) == [Verdict.UNCLEAR] * 2
         assert not team.samples.oversized
 
-    play(run, script, owners=(0, 1, 2, 2))
+    play(with_coding(run, activations), script, owners=(0, 1, 2, 2))
