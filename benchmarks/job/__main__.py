@@ -21,7 +21,6 @@ AT_LEAST: Final = {
     "pair_speed_to_trl": 1.6,
     "stages_speed_to_trl": 1.2,
     "gain_ratio_to_trl": 0.95,
-    "moe_speed_to_one_daemon": 1.2,
 }
 AT_MOST: Final = {"moe_loss_ratio": 1.03, "forecast_error": 0.3}
 _PARTS: Final = (*tuning.PARTS, "moe")

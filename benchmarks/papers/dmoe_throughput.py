@@ -1,7 +1,8 @@
 """Learning@home (arXiv:2002.04013): throughput against latency, beside model parallelism.
 
 The authors' code compares 64 trainers with a baseline that has one batch in flight. Here both
-systems run with each number of batches in flight.
+systems run with each number of batches in flight. A daemon has only `moe.microbatches` in flight, so
+its figure is that of as many trainers.
 """
 
 from __future__ import annotations
@@ -12,10 +13,12 @@ from statistics import mean
 from typing import Any, Final
 
 from benchmarks.papers.emulated_hosts import Load, dmoe, model_parallel
+from murmura.protocols.moe.settings import MoeSpec
 from testkit.world.system import simulate
 
 _SYSTEMS: Final = {"dmoe": dmoe, "model_parallel": model_parallel}
-_IN_FLIGHT: Final = (1, 16, 64)
+_DAEMON: Final = MoeSpec().microbatches
+_IN_FLIGHT: Final = (1, _DAEMON, 16, 64)
 _ROUND_TRIPS_MS: Final = (0, 100, 200)
 
 
@@ -31,6 +34,7 @@ def measure(seeds: Sequence[int]) -> dict[str, Any]:
     kept = {case: curve[200] / curve[0] for case, curve in curves.items()}
     return {
         "dmoe_throughput_at_200ms": kept["dmoe", 64],
+        "daemon_throughput_at_200ms": kept["dmoe", _DAEMON],
         "model_parallel_throughput_at_200ms": kept["model_parallel", 1],
         "pipelined_throughput_at_200ms": kept["model_parallel", 64],
         "dmoe_throughput": [
