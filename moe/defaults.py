@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 from typing import Final
 
-from murmura.protocols.moe.settings import expert_hidden
+from murmura.protocols.moe.settings import MoeSpec, expert_hidden
 from murmura.protocols.recipes import recipe_name
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.planning.sample_cost import token_flops
@@ -58,7 +59,7 @@ def _model_experts(model: HuggingFaceSpec, tokens: float) -> Table:
         "grid": Commented([model.mixture.experts], "these three repeat the model's config"),
         "k": model.mixture.active,
         "hidden": expert_hidden(model),
-        "activations": Commented("int8", 'half the traffic of "bfloat16"'),
+        "activations": Commented("int8", 'half the traffic of "bfloat16"; "int4" halves it again'),
         "microbatches": microbatches,
         "keep_activations": Commented(True, "hosts with spare memory do not recompute them"),
     }
@@ -91,6 +92,14 @@ def host_keys(model: HuggingFaceSpec | None, nodes: int, upload_bytes_s: float) 
     }
 
 
+def _compressed(run: RunSpec) -> RunSpec:
+    """What 4-bit rows cost has been measured only in training from scratch."""
+    spec = run.settings(MoeSpec)
+    if not run.model.has_tokenizer or spec.recipe != recipe_name(pretrained=False):
+        return run
+    return replace(run, table=replace(spec, activations="int4"))
+
+
 DEFAULT_TABLE: Final = ModeTable(
-    _table, "each node hosts some of the experts, and trains a copy of the rest"
+    _table, "each node hosts some of the experts, and trains a copy of the rest", _compressed
 )

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from murmura.moe.forecast import expert_count, expert_parameters, trunk_parameters
+from murmura.protocols.activations import BLOCK
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.gossip.trust import probe_rows, tested_models, tested_steps
 from murmura.protocols.moe.settings import MoeSpec, sizes_of
@@ -24,9 +25,14 @@ from murmura.swarm.planning.estimates import (
     StepLoad,
     StepTime,
 )
-from murmura.swarm.planning.sample_cost import work_tokens
+from murmura.swarm.planning.sample_cost import token_flops, work_tokens
 
-_VALUE_BYTES: Final = {"int8": 1.0625, "bfloat16": 2.0}
+_TRANSPORT_BYTES_S: Final = 480e6
+"""What a node sends at most on any link, from `benchmarks.transport` on a 2 GHz Xeon."""
+_CODEC_S: Final = {"bfloat16": 4e-9, "int8": 7.5e-9, "int4": 50e-9}
+"""To encode and decode a value on one core of that CPU. A GPU is taken to outpace the transport."""
+_CPU_FLOPS_MAX: Final = 2e12
+"""A member that trains faster is taken to have a GPU."""
 _TRANSFERS: Final = 5
 """Of a row: the input and the output, then the input again (unless it is kept) and both gradients."""
 _FORWARD_TRANSFERS: Final = 2
@@ -70,24 +76,31 @@ def step_time(
     spec = run.settings(MoeSpec)
     model = sizes_of(run)
     pace = _pace(run, nodes)
-    backup_bytes_s = min(_backup_bytes_s(run, nodes), _BACKUP_SHARE_MAX * upload_bytes_s)
-    free_bytes_s = upload_bytes_s - backup_bytes_s
+    sent_bytes_s = min(upload_bytes_s, _TRANSPORT_BYTES_S)
+    backup_bytes_s = min(_backup_bytes_s(run, nodes), _BACKUP_SHARE_MAX * sent_bytes_s)
+    free_bytes_s = sent_bytes_s - backup_bytes_s
     in_flight = min(spec.microbatches, pace.local_batch) if model.has_tokenizer else 1
     compute_s = _compute_s(pace, rates[0], overhead_s)
     experts = math.prod(spec.grid)
     layer_s = min(nodes, experts) * _CALL_S + experts * _EXPERT_S
     busy_s = compute_s + (2 * model.layers * in_flight * layer_s if overhead_s else 0.0)
-    calls_s = _call_bytes(pace) / free_bytes_s
+    sending_s = _call_bytes(pace) / free_bytes_s
+    codec_s = _codec_s(pace, rates[0])
+    calls_s = max(sending_s, codec_s)
     interval = pace.interval(busy_s + calls_s, free_bytes_s)
     pushed = pace.push_bytes / interval + pace.once_bytes / pace.local_steps
-    link_s = calls_s + pushed / free_bytes_s
+    link_s = sending_s + pushed / free_bytes_s
     round_trip_s = _LOCAL_ROUND_TRIP_S if upload_bytes_s >= LOCAL_BYTES_S else ASSUMED_ROUND_TRIP_S
     latency_s = 2 * model.layers * round_trip_s if nodes > 1 else 0.0
     path_s = (busy_s + calls_s) / in_flight + latency_s
-    step_s = max(busy_s, link_s, path_s, spec.batch_every_s)
+    step_s = max(busy_s, link_s, codec_s, path_s, spec.batch_every_s)
+    link = "the upload link: remote experts need a fast network"
+    if sent_bytes_s < upload_bytes_s:
+        link = f"the transport, which sends at most about {8e-9 * sent_bytes_s:.0f} Gbit/s"
     parts_s = {
         "their own speed": busy_s,
-        "the upload link: remote experts need a fast network": link_s,
+        link: link_s,
+        "encoding the experts' rows on the CPU": codec_s,
         "network latency: remote experts need a local network": latency_s,
     }
     return StepTime(
@@ -140,8 +153,28 @@ def _expert_share(run: RunSpec) -> float:
     return active / (active + trunk_parameters(model, spec))
 
 
+def _codec_s(pace: Pace, samples_per_s: float) -> float:
+    """Return the time of a trainer's codec thread in a local step. Hosts do the other half."""
+    model = sizes_of(pace.run)
+    if not model.has_tokenizer:
+        return 0.0
+    if samples_per_s * work_tokens(pace.run, staged=False) * token_flops(model) > _CPU_FLOPS_MAX:
+        return 0.0
+    return _sent_rows(pace) * model.width * _CODEC_S[pace.run.settings(MoeSpec).activations] / 2
+
+
 def _call_bytes(pace: Pace) -> float:
     """Return what a node uploads in a local step, as a trainer and as a host."""
+    model = sizes_of(pace.run)
+    coding = pace.run.settings(MoeSpec).activations if model.has_tokenizer else model.dtype
+    if coding == "int4":  # whole blocks, with a size and a gain
+        return _sent_rows(pace) * (math.ceil(model.width / BLOCK) * BLOCK / 2 + 4)
+    value_bytes = 1 + 4 / BLOCK if coding == "int8" else DTYPE_BYTES[coding]
+    return _sent_rows(pace) * model.width * value_bytes
+
+
+def _sent_rows(pace: Pace) -> float:
+    """Return the rows of that upload. The node receives as many."""
     spec = pace.run.settings(MoeSpec)
     model = sizes_of(pace.run)
     if model.has_tokenizer:  # a row goes once to each host that has one of its experts
@@ -149,15 +182,15 @@ def _call_bytes(pace: Pace) -> float:
         hosts = min(pace.nodes, experts)
         elsewhere = experts - experts / hosts
         missed = math.prod(max(0.0, elsewhere - i) / (experts - i) for i in range(spec.k))
-        value_bytes = hosts * (1 - missed) * _VALUE_BYTES[spec.activations]
+        copies = hosts * (1 - missed)
     else:
         challengers = spec.compete_share * spec.compete_challengers * (spec.router == "compete")
-        value_bytes = (spec.k + challengers) * DTYPE_BYTES[model.dtype]
-    values = work_tokens(pace.run, staged=False) * model.layers * model.width
+        copies = spec.k + challengers
+    rows = work_tokens(pace.run, staged=False) * model.layers * copies
     scored = (_validated_samples(pace) + _checked_samples(pace)) / pace.local_steps
     per_row = _TRANSFERS - _keeps_activations(pace.run)
     transfers = per_row * pace.local_batch + _FORWARD_TRANSFERS * scored
-    return transfers * values * value_bytes * (1 - 1 / pace.nodes)
+    return transfers * rows * (1 - 1 / pace.nodes)
 
 
 def _validated_samples(pace: Pace) -> float:

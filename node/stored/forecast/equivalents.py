@@ -50,7 +50,7 @@ def in_other_modes(run: RunSpec, nodes: int = _STAGES) -> Iterator[RunSpec | str
 
 
 def with_best_activations(run: RunSpec, hardware: Hardware, nodes: int) -> RunSpec:
-    """Give a pipeline 4-bit activations if its 8-bit ones would wait for the link."""
+    """Give a run 4-bit activations if its 8-bit ones would wait for the link."""
     table = MODES[run.mode].default_table
     if table is None or table.compressed is None:
         return run

@@ -6,12 +6,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from murmura.moe.timing import load
+from murmura.moe.timing import load, step_time
 from murmura.node.commands.cli.entry import run as cli
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.faster_mode import faster_mode_warning
 from murmura.node.commands.create.run_file import create_run_file
-from murmura.node.stored.forecast.equivalents import in_other_modes
+from murmura.node.stored.forecast.equivalents import in_other_modes, with_best_activations
+from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.run_file.reading import read_run_file
 from testkit.node.create.findings import cpu_machine
 from testkit.node.forecast.runs import SPEED, write_run
@@ -45,7 +46,7 @@ def runs(run_file):
     return {run.mode: run for run in in_other_modes(read_run_file(run_file))}
 
 
-def test_remote_experts_suit_a_lab_and_not_homes(run_file, capsys):
+def test_remote_experts_wait_for_the_link_at_home_and_for_the_transport_in_a_lab(run_file, capsys):
     def planned(upload):
         assert cli(["plan", str(run_file), *SPEED, "--upload", upload, "--json"]) == 0
         return json.loads(capsys.readouterr().out)
@@ -57,7 +58,10 @@ def test_remote_experts_suit_a_lab_and_not_homes(run_file, capsys):
     assert rows["moe"]["sent_bytes_per_day"] == pytest.approx(86_400 * HOME)
     assert rows["moe"]["memory_bytes"] < rows["collective"]["memory_bytes"]
     assert home["recommended_mode"] in ("collective", "gossip")
-    assert rows["moe"]["speedup"] < 0.1 < 3 < planned("100Gbit")["plans"][0]["speedup"]
+    lab = planned("100Gbit")["plans"][0]
+    assert "transport" in lab["limit"]
+    assert lab["sent_bytes_per_day"] == pytest.approx(86_400 * 480e6)
+    assert 100 * rows["moe"]["speedup"] < lab["speedup"] < 1
 
 
 def test_a_mixture_in_another_mode_is_compared_with_remote_experts(runs):
@@ -79,6 +83,47 @@ def test_a_row_goes_once_to_a_host_that_has_any_of_its_experts(runs):
     assert load(runs["moe"], 1).sent_bytes == 0
 
 
+def with_keys(run, **keys):
+    return replace(run, table=replace(run.table, **keys))
+
+
+def test_four_bit_rows_halve_the_traffic(runs):
+    coarse = load(with_keys(runs["moe"], activations="int4"), 2).sent_bytes
+    assert coarse / load(runs["moe"], 2).sent_bytes == pytest.approx(2052 / 4352)
+
+
+@pytest.mark.parametrize(
+    ("activations", "samples_per_s", "limit"),
+    [("int8", 1000, "transport"), ("int4", 1, "encoding")],
+)
+def test_a_faster_link_does_not_outrun_the_transport_or_the_codec(
+    runs, activations, samples_per_s, limit
+):
+    """The model is small, so that a CPU computes a row sooner than it encodes it."""
+    run = with_keys(runs["moe"], activations=activations)
+    mixture = replace(run.model.mixture, parameters=32 * 16 * 3 * 4096 * 8)
+    model = replace(run.model, mixture=mixture, parameters=mixture.parameters + 10**8)
+    run = replace(run, model=model, table=replace(run.table, hidden=8))
+    fast, faster = (step_time(run, 4, [samples_per_s], upload) for upload in (LAB / 10, LAB))
+    assert fast == faster
+    assert limit in fast.limit
+    assert fast.seconds > load(run, 4).sent_bytes / 0.5e9
+
+
+@pytest.mark.parametrize(
+    ("upload", "tflops", "recipe", "chosen"),
+    [
+        (HOME, 30, "pretraining", "int4"),
+        (LAB, 0.1, "pretraining", "int8"),
+        (HOME, 30, "fine-tuning", "int8"),
+    ],
+)
+def test_four_bit_rows_are_for_pretraining_that_would_wait(runs, upload, tflops, recipe, chosen):
+    hardware = Hardware(FlopRate.stated([tflops]), upload)
+    run = with_best_activations(with_keys(runs["moe"], recipe=recipe), hardware, 4)
+    assert run.table.activations == chosen
+
+
 def test_a_gossip_team_finishes_sooner_and_a_slow_link_costs_quality(runs):
     def planned(nodes, upload):
         return plan(runs["gossip"], nodes, alone=20, upload_bytes_s=upload)
@@ -96,7 +141,7 @@ def test_a_gossip_team_finishes_sooner_and_a_slow_link_costs_quality(runs):
         ("moe", 0, 999, "--mode"),
         ("moe", HOME, 120, "--stages 3"),
         ("moe", HOME, 8, None),
-        ("moe", LAB, 999, None),
+        ("moe", LAB, 999, "--mode"),
         ("collective", HOME, 999, None),
         ("gossip", HOME, 999, None),
     ],
