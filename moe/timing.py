@@ -29,8 +29,10 @@ from murmura.swarm.planning.sample_cost import token_flops, work_tokens
 
 _TRANSPORT_BYTES_S: Final = 480e6
 """What a node sends at most on any link, from `benchmarks.transport` on a 2 GHz Xeon."""
-_CODEC_S: Final = {"bfloat16": 4e-9, "int8": 7.5e-9, "int4": 50e-9}
-"""To encode and decode a value on one core of that CPU. A GPU is taken to outpace the transport."""
+_CPU_CODEC_S: Final = {"bfloat16": 4e-9, "int8": 7.5e-9, "int4": 50e-9}
+"""To encode and decode a value on one core of that CPU."""
+_GPU_CODEC_S: Final = {"bfloat16": 0.32e-9, "int8": 0.22e-9, "int4": 0.36e-9}
+"""Likewise with the copies to and from a GPU, from a trace of a simulated RTX 4090."""
 _CPU_FLOPS_MAX: Final = 2e12
 """A member that trains faster is taken to have a GPU."""
 _TRANSFERS: Final = 5
@@ -83,9 +85,10 @@ def step_time(
     compute_s = _compute_s(pace, rates[0], overhead_s)
     experts = math.prod(spec.grid)
     layer_s = min(nodes, experts) * _CALL_S + experts * _EXPERT_S
-    busy_s = compute_s + (2 * model.layers * in_flight * layer_s if overhead_s else 0.0)
+    codec_s, gpu_codec_s = _codec_s(pace, rates[0])
+    busy_s = compute_s + gpu_codec_s
+    busy_s += 2 * model.layers * in_flight * layer_s if overhead_s else 0.0
     sending_s = _call_bytes(pace) / free_bytes_s
-    codec_s = _codec_s(pace, rates[0])
     calls_s = max(sending_s, codec_s)
     interval = pace.interval(busy_s + calls_s, free_bytes_s)
     pushed = pace.push_bytes / interval + pace.once_bytes / pace.local_steps
@@ -153,14 +156,16 @@ def _expert_share(run: RunSpec) -> float:
     return active / (active + trunk_parameters(model, spec))
 
 
-def _codec_s(pace: Pace, samples_per_s: float) -> float:
-    """Return the time of a trainer's codec thread in a local step. Hosts do the other half."""
+def _codec_s(pace: Pace, samples_per_s: float) -> tuple[float, float]:
+    """Return the time that rows take in a local step on the codec thread, and on a GPU."""
     model = sizes_of(pace.run)
     if not model.has_tokenizer:
-        return 0.0
+        return 0.0, 0.0
+    coding = pace.run.settings(MoeSpec).activations
+    values = _sent_rows(pace) * model.width
     if samples_per_s * work_tokens(pace.run, staged=False) * token_flops(model) > _CPU_FLOPS_MAX:
-        return 0.0
-    return _sent_rows(pace) * model.width * _CODEC_S[pace.run.settings(MoeSpec).activations] / 2
+        return 0.0, values * _GPU_CODEC_S[coding]
+    return values * _CPU_CODEC_S[coding] / 2, 0.0  # a host's half is on its compute thread
 
 
 def _call_bytes(pace: Pace) -> float:

@@ -110,6 +110,15 @@ def test_a_faster_link_does_not_outrun_the_transport_or_the_codec(
     assert fast.seconds > load(run, 4).sent_bytes / 0.5e9
 
 
+def test_a_gpu_spends_time_on_its_rows_even_if_the_link_keeps_up(runs):
+    fine, coarse = (
+        step_time(with_keys(runs["moe"], activations=kind), 4, [0.4], LAB)
+        for kind in ("int8", "int4")
+    )
+    assert fine.limit == coarse.limit == "their own speed"
+    assert coarse.utilization < fine.utilization < 1
+
+
 @pytest.mark.parametrize(
     ("upload", "tflops", "recipe", "chosen"),
     [
