@@ -1,9 +1,10 @@
 """A tiny run of each mode, from `murmura new`."""
 
 import re
+from pathlib import Path
 
 import torch
-from click.testing import CliRunner
+from click.testing import CliRunner, Result
 
 from murmura.node.commands.cli.entry import murmura as cli
 from testkit.swarm.data.corpus.runs import pairs, write_rows
@@ -21,7 +22,7 @@ OPTIONS = {
 """The options with which `murmura new` writes each mode."""
 
 
-def command(state_dir, *arguments, stdin=None):
+def command(state_dir: Path, *arguments: object, stdin: str | None = None) -> Result:
     """Run a command in this process, which has already loaded torch. Raises NodeError."""
     threads = str(torch.get_num_threads())
     runner = CliRunner(env={"MURMURA_STATE_DIR": str(state_dir), "MURMURA_THREADS": threads})

@@ -1,5 +1,6 @@
 """A trunk and its experts on three nodes, without placement or gossip."""
 
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from unittest import mock
 
@@ -15,11 +16,14 @@ from murmura.moe.layer_trainer import LayerTrainer
 from murmura.moe.samples import Samples
 from murmura.protocols.moe.layer_calls import LAYER_LIMITS, LAYER_SERVICE
 from murmura.protocols.moe.settings import grids_of
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.run import RunSpec
+from murmura.swarm.calls import Answer, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.resources import Resources
 from testkit.moe.huggingface.runs import published_run
-from testkit.moe.nodes import PATIENT, SGD, nodes, until_known
+from testkit.moe.nodes import PATIENT, SGD, Node, nodes, until_known
 from testkit.patience import PATIENCE_S
 
 OWNERS = (0, 1, 1, 2)
@@ -39,7 +43,7 @@ def plain_run(folder):
 
 
 class Team:
-    def __init__(self, run, members, device):
+    def __init__(self, run: RunSpec, members: Sequence[Node], device: str) -> None:
         self.device = device
         self.run = run
         self.nodes = members
@@ -66,7 +70,7 @@ class Team:
         self.client = LayerClient(calls)
         self.experts = {}
 
-    async def host(self, node, uid, generation=1):
+    async def host(self, node: int, uid: ExpertUID, generation: int = 1) -> None:
         module = self.architecture.build_expert(uid)
         row = (self.run.model.width,)
         self.experts[uid] = await self.nodes[node].peer.host(
@@ -78,7 +82,7 @@ class Team:
             device=self.device,
         )
 
-    async def answer_with(self, node, answer):
+    async def answer_with(self, node: int, answer: Callable[[Incoming], Awaitable[Answer]]) -> None:
         endpoint = Endpoint(answer, lambda peer: LAYER_LIMITS)
         await self.nodes[node].endpoints.open({LAYER_SERVICE: endpoint})
 
