@@ -114,5 +114,6 @@ CODINGS: Final[dict[str, RowCoding]] = {
 
 
 def _lengths(rows: Tensor) -> Tensor:
+    """A length that overflows counts as 0, or a huge answer would escape its check."""
     lengths: Tensor = torch.linalg.vector_norm(rows, dim=1)
-    return lengths
+    return lengths.nan_to_num_(posinf=0.0)

@@ -24,17 +24,17 @@ def noise(*shape, seed):
     return torch.randn(shape, generator=torch.Generator().manual_seed(seed))
 
 
-def checked(count, *, seed, others=lambda y: y, fault=lambda y: y, stated=None):
+def checked(count, *, seed, codec=CODEC, others=lambda y: y, fault=lambda y: y, stated=None):
     """Return the verdict on the last row's expert, which is the identity and has no other row."""
     choices = torch.zeros(count, 1, dtype=torch.int64)
     choices[-1] = 1
     rows = Rows(choices, torch.ones(count, 1), noise(count, WIDTH, seed=seed))
-    request = LayerRequest(CALL, rows, CODEC.encode_rows(rows))
-    x = CODEC.rows_untrusted(request.wires, CALL).x
-    wires = CODEC.encode_result(Result(torch.cat([others(x[:-1]), fault(x[-1:])])))
+    request = LayerRequest(CALL, rows, codec.encode_rows(rows))
+    x = codec.rows_untrusted(request.wires, CALL).x
+    wires = codec.encode_result(Result(torch.cat([others(x[:-1]), fault(x[-1:])])))
     if stated is not None:
         wires[2] = to_wire(torch.full((count,), stated, dtype=torch.uint8))
-    sample = LayerResponse(CODEC, request, Response(LayerReply((0, 0)), wires)).sample(1)
+    sample = LayerResponse(codec, request, Response(LayerReply((0, 0)), wires)).sample(1)
     if sample is None:
         return None
     identity = nn.Linear(WIDTH, WIDTH, bias=False)
@@ -67,3 +67,9 @@ def test_an_honest_row_that_is_unlike_the_others_passes_or_is_skipped():
 def test_a_fault_is_found_even_if_the_host_overstates_its_rounding(fault, stated):
     verdicts = {checked(200, seed=seed, fault=fault, stated=stated) for seed in range(10)}
     assert verdicts == {Verdict.WRONG}
+
+
+@pytest.mark.parametrize("activations", ["bfloat16", "int8", "int4"])
+def test_a_row_whose_length_overflows_is_neither_skipped_nor_excused(activations):
+    codec = RowCodec(MoeSpec(k=1, activations=activations), WIDTH)
+    assert checked(16, seed=0, codec=codec, fault=lambda y: 1e30 * y) == Verdict.WRONG
