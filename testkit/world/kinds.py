@@ -150,7 +150,7 @@ KINDS: Final = {
         {"training.batch": 4, "pipeline.microbatches": 2, "pipeline.packed": "true"}
     ),
     **_PREFERENCES,
-    "moe": _MIXTURE,
+    "moe": _MIXTURE.with_keys({"moe.activations": '"int4"'}),
     "moe, full machines": replace(_MIXTURE, is_pretrained=False).with_keys(
         {"moe.experts_per_node": 2}
     ),

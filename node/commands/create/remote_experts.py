@@ -1,4 +1,4 @@
-"""`murmura new --mode moe`: how many machines must host a model's experts."""
+"""`murmura new --mode moe`: how many machines must host a model's experts, and how rows travel."""
 
 from __future__ import annotations
 
@@ -10,10 +10,13 @@ from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.findings import Findings
 from murmura.node.errors import ConfigError
+from murmura.node.stored.forecast.equivalents import with_best_activations
 from murmura.node.stored.forecast.memory import forecasts, least_need
+from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.notes import Say, Topic
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.shown import counted
+from murmura.swarm.planning.tables import Commented
 
 
 def check_experts(model: HuggingFaceSpec) -> None:
@@ -48,4 +51,15 @@ def with_hosts(draft: Draft, choices: Choices, found: Findings, say: Say) -> Dra
     if nodes == needed > 1:
         say(Topic.MEMBERS.warning("no member is spare, so training pauses whenever one is away"))
     model = run.model.require(HuggingFaceSpec)
-    return draft.with_keys("moe", host_keys(model, nodes, choices.upload))
+    draft = draft.with_keys("moe", host_keys(model, nodes, choices.upload))
+    return _with_activations(draft, choices, found, say) if choices.upload else draft
+
+
+def _with_activations(draft: Draft, choices: Choices, found: Findings, say: Say) -> Draft:
+    """Return the draft with 4-bit rows if its 8-bit ones would wait for the link."""
+    run = draft.run()
+    hardware = choices.hardware(found.machine)
+    best = with_best_activations(run, hardware, choices.member_count(run))
+    kind = best.settings(MoeSpec).activations
+    say(Topic.MEMBERS.detail(f"Activations: {kind.removeprefix('int')} bits, for {hardware.link}"))
+    return draft.with_keys("moe", {"activations": Commented(kind, f"for {hardware.link}")})

@@ -63,3 +63,12 @@ def test_a_model_beyond_one_machine_waits_for_enough_members(tmp_path):
     assert run.table.nodes_to_start * 8e9 > 16 * run.model.parameters
     with pytest.raises(ConfigError, match="has room for"):
         new_run(tmp_path, *options, "--members", 2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("upload", "kind"), [((), "int8"), (("--upload", "20Mbit"), "int4")])
+def test_a_new_mixture_gets_four_bit_rows_for_a_stated_link(tmp_path, upload, kind):
+    tokenizer = write_family("smollm2", tmp_path / "tokenizer")
+    options = ("--size", "150M", "--moe", 16, "--tokenizer", tokenizer, "--members", 3)
+    options += ("--gpu", "4090", "--context", 64, "--batch", 24)
+    assert new_run(tmp_path, *options, *upload).table.activations == kind

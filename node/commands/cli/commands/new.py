@@ -206,7 +206,7 @@ from murmura.swarm.planning.tables import MEMBERS_MAX
 @click.option(
     "--upload",
     type=Bandwidth(),
-    help="Upload bandwidth per member, e.g. 5Mbit. Chooses the compression of a pipeline's"
+    help="Upload bandwidth per member, e.g. 5Mbit. Chooses the compression of"
     " activations, the interval of gossip, or the outer method; see `murmura help methods`. Warns if"
     " another mode would be several times as fast.",
 )
