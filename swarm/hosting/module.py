@@ -25,6 +25,7 @@ from murmura.swarm.hosting.device import free_bytes
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.finite import largest, largest_of, require_finite
 from murmura.swarm.hosting.flat import FlatLayout, zeros_like
+from murmura.swarm.hosting.muon import FlatMuon
 from murmura.swarm.hosting.optimizers import MakeOptimizer, optimizer_of
 from murmura.swarm.hosting.progress import advance, watch_layers
 
@@ -35,6 +36,7 @@ STEP: Final = "step"
 """Snapshot keys are `parameters/<name>`, `<optimizer vector>/<name>`, `scalars/<optimizer scalar>`,
 `buffers/<name>` and `step`.
 """
+SECOND_MOMENT: Final = "exp_avg_sq"
 GRADIENT_MAX: Final = 1e15
 """Largest accepted gradient element, since peers' inputs determine gradient size. It also bounds a
 step's mean, so AdamW's float32 square stays finite, and 65,536 gradients can be summed.
@@ -83,6 +85,18 @@ class HostedModule:
         self.weights = [named[piece.name] for piece in self.layout.pieces]
         make = optimizer if callable(optimizer) else optimizer_of(optimizer, self.module)
         self._optimizer = make(self.flat, self.layout.decayed_elements)
+        self._second_moments: dict[str, Tensor] = {}
+        """Those that are not part of a vector (n,), under their snapshot keys."""
+        self._unused: dict[str, Tensor] = {}
+        """The remaining ones, which are always zero and take no memory."""
+        if isinstance(self._optimizer, FlatMuon):
+            zero = torch.zeros((), dtype=self.flat.dtype)
+            for piece in self.layout.pieces:
+                key = f"{SECOND_MOMENT}/{piece.name}"
+                if (moment := self._optimizer.second_moments.get(piece.name)) is None:
+                    self._unused[key] = zero.expand(piece.shape)
+                else:
+                    self._second_moments[key] = moment
         self._gradient: Tensor | None = None
         watch_layers(self.module)
 
@@ -201,12 +215,16 @@ class HostedModule:
     def restart(self, parameters: Tensor) -> None:
         """Load parameters (n,) and zero the optimizer state. Only valid for run file optimizers."""
         with torch.no_grad():
-            for held in (*self._optimizer.vectors().values(), *self._optimizer.scalars().values()):
+            for held in self._optimizer_state():
                 held.zero_()
             spool.copy_into(self.flat, parameters)
         self._changed()
         self.version = 0
         self.reset_gradient()
+
+    def _optimizer_state(self) -> list[Tensor]:
+        groups = self._optimizer.vectors(), self._optimizer.scalars(), self._second_moments
+        return [held for group in groups for held in group.values()]
 
     def _may_overflow(self, rate: float) -> bool:
         """Return whether a step could overflow. Gradients are bounded, so only rate and parameters matter."""
@@ -214,7 +232,7 @@ class HostedModule:
         return tiny_range or not (rate <= _RATE_MAX and largest(self.flat) <= _PARAMETER_MAX)
 
     def _apply_or_undo(self, gradient: Tensor, rate: float) -> None:
-        held = [*self._vectors().values(), *self._optimizer.scalars().values()]
+        held = [self.flat, *self._optimizer_state()]
         before = [tensor.clone() for tensor in held]
         try:
             self._optimizer.apply(gradient, rate=rate, step=self.version)
@@ -253,34 +271,44 @@ class HostedModule:
         """Return a copy of the parameters under their names, on the CPU."""
         return self.layout.views(_on_host(self.flat))
 
-    def state(self) -> dict[str, Tensor]:
-        """Return everything that the next step depends on, as views that the next step changes."""
-        return self._named(Tensor.detach)
+    def state(self, *, compact: bool = False) -> dict[str, Tensor]:
+        """Return everything that the next step depends on, as views that the next step changes.
 
-    def snapshot(self) -> dict[str, Tensor]:
+        Args:
+          compact: Omit the zeros that stand for the second moment of Muon's matrices. Peers of
+            earlier releases expect them.
+        """
+        return self._named(Tensor.detach) | ({} if compact else self._unused)
+
+    def snapshot(self, *, compact: bool = False) -> dict[str, Tensor]:
         """Return a copy of `state` on the CPU."""
-        return self._named(_on_host)
+        unused = {} if compact else {name: _on_host(zeros) for name, zeros in self._unused.items()}
+        return self._named(_on_host) | unused
 
     def _named(self, take: Callable[[Tensor], Tensor]) -> dict[str, Tensor]:
         named: dict[str, Tensor] = {}
         for group, vector in self._vectors().items():
             views = self.layout.views(take(vector))
             named |= {f"{group}/{name}": view for name, view in views.items()}
+        named |= {name: take(moment) for name, moment in self._second_moments.items()}
         named |= {name: take(scalar) for name, scalar in self._scalars().items()}
         named |= {f"{BUFFERS}/{name}": take(b) for name, b in self.module.named_buffers()}
         return named | {STEP: torch.tensor(self.version, dtype=torch.int64)}
 
     def load(self, tensors: Mapping[str, Tensor]) -> None:
-        """Atomically load a snapshot of the same module.
+        """Atomically load a snapshot of the same module, compact or not.
 
         Older snapshots lack optimizer scalars, which default to zero. torch's scalars either approach
         zero (NAdam's product of momenta) or are corrected by the next step (ASGD's rate).
         """
-        views = self.state()
+        views = self.state(compact=True)
         if (scalars := self._scalars()) and not scalars.keys() & tensors.keys():
             tensors = {**tensors, **{name: torch.zeros_like(s) for name, s in scalars.items()}}
         expected = {name: (view.shape, view.dtype) for name, view in views.items()}
-        if expected != {name: (tensor.shape, tensor.dtype) for name, tensor in tensors.items()}:
+        given = {
+            name: (t.shape, t.dtype) for name, t in tensors.items() if name not in self._unused
+        }
+        if expected != given:
             raise LocalProtocolError(
                 "the snapshot does not match this module: its names, shapes or dtypes differ"
             )

@@ -49,7 +49,6 @@ class FlatMuon:
         self._spec = spec
         self._parameters = parameters
         self._exp_avg = zeros_like(parameters)
-        self._exp_avg_sq = zeros_like(parameters)
         self._adam: dict[float, list[Piece]] = defaultdict(list)
         """By their multiple of the rate."""
         embeddings = embedding_names(module)
@@ -66,13 +65,17 @@ class FlatMuon:
                 self._adam[spec.head_scale].append(piece)
             else:
                 by_shape[tuple(sorted(piece.shape))].append(piece)
+        shapes = {piece.name: piece.shape for pieces in self._adam.values() for piece in pieces}
+        of_adam = FlatLayout(shapes)
+        self.second_moments = of_adam.views(zeros_like(parameters[: of_adam.elements]))
+        """By name, for the parameters that use Adam. Muon has none."""
         self._stacks: list[list[Piece]] = []
         for shape, pieces in by_shape.items():
             count = max(1, _STACK_ELEMENTS // math.prod(shape))
             self._stacks += [pieces[at : at + count] for at in range(0, len(pieces), count)]
 
     def vectors(self) -> Mapping[str, Tensor]:
-        return {"exp_avg": self._exp_avg, "exp_avg_sq": self._exp_avg_sq}
+        return {"exp_avg": self._exp_avg}
 
     def scalars(self) -> Mapping[str, Tensor]:
         return {}
@@ -99,16 +102,16 @@ class FlatMuon:
 
     def _apply_adam(self, gradient: Tensor, pieces: list[Piece], rate: float, step: int) -> None:
         """One pass over the memory. `torch.optim` has the same kernel, but imports the compiler."""
-        parameters, gradients, exp_avgs, exp_avg_sqs = (
+        parameters, gradients, exp_avgs = (
             [vector[piece.start : piece.end] for piece in pieces]
-            for vector in (self._parameters, gradient, self._exp_avg, self._exp_avg_sq)
+            for vector in (self._parameters, gradient, self._exp_avg)
         )
         count = torch.full((), step + 1, dtype=torch.float32, device=gradient.device)
         torch._fused_adamw_(
             parameters,
             gradients,
             exp_avgs,
-            exp_avg_sqs,
+            [self.second_moments[piece.name].view(-1) for piece in pieces],
             [],
             [count] * len(pieces),
             lr=rate,

@@ -306,11 +306,11 @@ class Learner:
 
     def state(self) -> tuple[int, Mapping[str, Tensor]]:
         """Like `snapshot`, but with views that the next step changes."""
-        return self.trained, self.hosted.state()
+        return self.trained, self.hosted.state(compact=True)
 
     def snapshot(self) -> tuple[int, Mapping[str, Tensor]]:
         """Return the batch count and a copy of the training state."""
-        return self.trained, self.hosted.snapshot()
+        return self.trained, self.hosted.snapshot(compact=True)
 
     def load(self, tensors: Mapping[str, Tensor], *, trained: int) -> None:
         """Resume from a snapshot."""

@@ -16,6 +16,7 @@ from murmura.protocols.run import (
     SgdSpec,
 )
 from murmura.protocols.run.model import LayeredModelSpec, Transformer
+from murmura.protocols.run.optimizer import MuonSpec
 from murmura.swarm.models.cut import Cut
 
 LOSS_CHUNK_LOGITS: Final = 1 << 22
@@ -32,6 +33,8 @@ _LOGIT_COPIES: Final = 3
 _COPIED_BYTES_MAX: Final = 256 << 20
 _WIDENED_BYTES_MAX: Final = 1 << 30
 _SAMPLE_BYTES: Final = 64
+_LAYER_VECTORS: Final = 16
+"""A layer's norms and biases, in multiples of its width. GPT-2 has 13."""
 FROZEN_BITS: Final = {32: 32.0, 16: 16.0, 8: 8.25, 4: 4.25}
 """Including the scales of quantized blocks."""
 
@@ -89,7 +92,7 @@ def untuned_bytes(model: Transformer, cut: Cut) -> int:
 
 
 def optimizer_vectors(optimizer: OptimizerSpec) -> float:
-    """Return the size of the optimizer state as a multiple of the parameters'."""
+    """Return the size of the optimizer state as a multiple of the parameters'; for Muon, at most."""
     match optimizer:
         case AdamWSpec(state_bits=8):
             return 0.53
@@ -97,6 +100,25 @@ def optimizer_vectors(optimizer: OptimizerSpec) -> float:
             return 1.0
         case _:
             return 2.0
+
+
+def optimizer_bytes(model: Transformer, optimizer: OptimizerSpec) -> int:
+    """Return the size of a whole model's optimizer state."""
+    trained = trained_parameters(model, whole(model))
+    size = DTYPE_BYTES[model.dtype]
+    if not isinstance(optimizer, MuonSpec):
+        return int(optimizer_vectors(optimizer) * size * trained)
+    return size * (trained + min(trained, _adam_parameters(model, optimizer)))
+
+
+def _adam_parameters(model: Transformer, optimizer: MuonSpec) -> int:
+    """Count those that need a second moment: all but the hidden matrices."""
+    if model.lora:
+        return 0
+    count = _end_parameters(model, whole(model)) + _LAYER_VECTORS * model.layers * model.width
+    if model.mixture and (optimizer.expert_scale or not optimizer.experts):
+        count += model.mixture.parameters
+    return count
 
 
 def temporary_bytes(model: Transformer, cut: Cut) -> int:

@@ -27,7 +27,7 @@ from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import Answer, Caller, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.module import STEP
+from murmura.swarm.hosting.module import SECOND_MOMENT, STEP
 from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, delete
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
 from murmura.swarm.state.checksums import keep_if_intact
@@ -410,9 +410,14 @@ def check_atoms(specs: Mapping[str, TensorSpec], checkpoints: Iterable[Checkpoin
 
 
 def check_whole(specs: Mapping[str, TensorSpec], checkpoints: Iterable[Checkpoint]) -> None:
-    """Check that the files have exactly the tensors of the whole model. Raises StartMisfitError."""
+    """Check that the files have exactly the tensors of the whole model. Raises StartMisfitError.
+
+    They may be compact (`HostedModule.state`). A node finds out if it needs a moment that they lack.
+    """
     here = list(checkpoints)
-    check_atoms(specs, here)
-    over = sorted({t.name for c in here for t in c.manifest.tensors} - specs.keys())
+    stored = {t.name for c in here for t in c.manifest.tensors}
+    omitted = {name for name in specs.keys() - stored if name.startswith(f"{SECOND_MOMENT}/")}
+    check_atoms({name: specs[name] for name in specs.keys() - omitted}, here)
+    over = sorted(stored - specs.keys())
     if over:
         raise StartMisfitError(f"this run's model has no {over[0]!r}, which the checkpoint has")

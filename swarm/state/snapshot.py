@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -19,6 +19,7 @@ from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
 from murmura.protocols.frames import DTYPE_BYTES, TensorSpec
 from murmura.swarm.calls.messages import WireTensor
 from murmura.swarm.hosting import spool
+from murmura.swarm.hosting.module import PARAMETERS, SECOND_MOMENT
 from murmura.swarm.hosting.progress import advance
 from murmura.swarm.state.manifest import CHUNK_BYTES, Manifest, NamedSpec, check_tensors_untrusted
 from murmura.swarm.tensors.wire import bytes_of, check_finite_untrusted, from_wire, spec_of
@@ -171,3 +172,15 @@ class Restore:
 def expected_specs(tensors: Mapping[str, Tensor]) -> dict[str, TensorSpec]:
     """Describe named tensors, such as the local part's own `snapshot()`."""
     return {name: spec_of(tensor) for name, tensor in tensors.items()}
+
+
+def with_second_moments(
+    specs: Mapping[str, TensorSpec], stored: Iterable[NamedSpec]
+) -> dict[str, TensorSpec]:
+    """Add the second moments of a stored state that has more: earlier ones had them for Muon too."""
+    further = {}
+    for tensor in stored:
+        group, _, name = tensor.name.partition("/")
+        if group == SECOND_MOMENT and specs.get(f"{PARAMETERS}/{name}") == tensor.spec:
+            further[tensor.name] = tensor.spec
+    return further | dict(specs)

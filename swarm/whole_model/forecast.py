@@ -56,7 +56,7 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     trains = not run.is_zeroth_order  # with a gradient and an optimizer
     worker = weights + trains * vector
     worker += footprint.temporary_bytes(model, cut) + model.buffer_bytes
-    device = worker + trains * int(footprint.optimizer_vectors(run.optimizer) * vector)
+    device = worker + trains * footprint.optimizer_bytes(model, run.optimizer)
     shared = int(run.traits.host_vectors * vector) + footprint.copied_bytes(vector)
     shared += footprint.batch_bytes(model, run.training.batch)
     if run.security.verify:  # a second learner recomputes other members' work

@@ -15,7 +15,7 @@ from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.learner.model import LocalModel
 from murmura.swarm.mode import CheckpointStore, RunContext
 from murmura.swarm.state.part import Part, PartFacts
-from murmura.swarm.state.snapshot import expected_specs
+from murmura.swarm.state.snapshot import expected_specs, with_second_moments
 from murmura.swarm.whole_model.own_note import OwnNote, own_note
 
 log = logging.getLogger(__name__)
@@ -93,7 +93,8 @@ class OwnModel:
         for checkpoint in found:
             manifest = checkpoint.manifest
             self._epoch = max(self._epoch, manifest.epoch)
-            tensors = await self._checkpoints.load(checkpoint, expected_specs(own))
+            expected = with_second_moments(expected_specs(own), manifest.tensors)
+            tensors = await self._checkpoints.load(checkpoint, expected)
             if tensors is None:
                 continue
             trained = min(manifest.data_position, self._steps)

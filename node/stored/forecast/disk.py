@@ -43,4 +43,4 @@ class DiskUse:
 def checkpoint_bytes(run: RunSpec, model: Transformer) -> int:
     """Return the size of all trained parameters with their optimizer state."""
     vector = _VALUE_BYTES * footprint.trained_parameters(model, footprint.whole(model))
-    return int(vector * (1 + footprint.optimizer_vectors(run.optimizer)))
+    return vector + footprint.optimizer_bytes(model, run.optimizer)
