@@ -20,6 +20,7 @@ FEATURES: Final = {
     "own": "members' own data",
     "script": "a script",
     "unordered": "images or an older data kind",
+    "lean": "16-bit experts",
 }
 _WHOLE_MODEL: Final = "rounds of one_byte have a fixed length and need the whole, current model"
 _ONE_BASE: Final = "members recompute all steps of a round from one outer state"
@@ -42,6 +43,11 @@ EXCLUSIONS: Final = {
     ("method", "verified"): _EXACT,
     ("codec", "verified"): _EXACT,
     ("mean", "verified"): 'only `aggregate = "clip"` bounds a false update until it is detected',
+    ("lean", "verified"): "members cannot recompute the rounding of another machine",
+    ("lean", "one_byte"): "rounding would erase the perturbations",
+    ("lean", "method"): "only diloco keeps its state in files, and needs no local gradient",
+    ("lean", "fragments"): "a fragment's outer state would be gathered in memory",
+    ("lean", "own"): "FedProx and personal models need the experts in float32",
 }
 """The reason for each pair. An error names the key of the first feature."""
 

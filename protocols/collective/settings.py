@@ -37,6 +37,7 @@ class CollectiveSpec:
         lacks={Feature.SPLIT_MODEL: "every peer holds the whole model"},
         # The outer state and an encoded mean. The outer gradient takes memory only if there is room.
         host_vectors=2.25,
+        takes_lean_experts=True,
     )
     ADDED: ClassVar[tuple[str, ...]] = (
         "aggregate",
@@ -188,7 +189,8 @@ class CollectiveSpec:
             )
         own = {name: f"collective.{key}" for name, key in self._features().items()}
         verified = {"verified": "security.verify"} if run.security.verify else {}
-        refuse_excluded(own | verified | data_features(run.data))
+        lean = {"lean": "optimizer.expert_bits"} if run.has_lean_experts else {}
+        refuse_excluded(own | verified | lean | data_features(run.data))
         self._check_limits(run)
 
     def _features(self) -> dict[str, str]:

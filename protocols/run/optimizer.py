@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 
-from murmura.protocols.schema import Fraction, Natural, Range
+from murmura.protocols.schema import Fraction, Natural, Range, SchemaError
 
 NonNegative: TypeAlias = Annotated[float, Range(0.0)]
 AboveZero: TypeAlias = Annotated[float, Range(1e-12)]
@@ -90,7 +90,13 @@ class SgdSpec(ScheduleSpec):
 class MuonSpec(ScheduleSpec):
     """Muon for the hidden matrices and Adam for all other parameters. `lr` scales every rate."""
 
-    ADDED: ClassVar[tuple[str, ...]] = (*ScheduleSpec.ADDED, "experts", "expert_scale")
+    ADDED: ClassVar[tuple[str, ...]] = (
+        *ScheduleSpec.ADDED,
+        "experts",
+        "expert_scale",
+        "expert_bits",
+        "expert_momentum",
+    )
 
     kind: Literal["muon"]
     lr: AboveZero = 0.02
@@ -112,6 +118,19 @@ class MuonSpec(ScheduleSpec):
     """Above 0, a Hugging Face model's experts use Adam at this multiple of `lr`, in every mode.
     Muon takes longer than their passes if each gets few tokens in a step.
     """
+    expert_bits: Literal[16, 32] = 32
+    """With 16, a Hugging Face model's experts take 4 bytes per parameter instead of 12, and
+    `clip_norm` does not apply to them. It needs `experts` and the mode `collective`.
+    """
+    expert_momentum: Annotated[float, Range(0.0, 0.99)] = 0.7
+    """The momentum factor of 16-bit experts. They have no Nesterov term, so it is below `momentum`."""
+
+    def __post_init__(self) -> None:
+        ScheduleSpec.__post_init__(self)
+        if self.expert_bits == 16 and (self.expert_scale or not self.experts):
+            raise SchemaError(
+                "expert_bits", "16-bit experts use Muon: set experts = true, without expert_scale"
+            )
 
 
 OptimizerSpec: TypeAlias = AdamWSpec | SgdSpec | MuonSpec

@@ -18,7 +18,7 @@ from murmura.protocols.run.data import (
 )
 from murmura.protocols.run.model import ByteTransformerSpec, ModelSpec
 from murmura.protocols.run.objective import Objective, objective_of
-from murmura.protocols.run.optimizer import AdamWSpec, OptimizerSpec
+from murmura.protocols.run.optimizer import AdamWSpec, MuonSpec, OptimizerSpec
 from murmura.protocols.run.security import SecuritySpec
 from murmura.protocols.run.start import StartSpec
 from murmura.protocols.run.tables import TABLES
@@ -132,6 +132,8 @@ class RunSpec(_Common):
                 "training.rehearsal", "needs a Hugging Face model and data from `murmura new`"
             )
         self._check_preferences()
+        if self.has_lean_experts:
+            self._check_lean_experts()
         if isinstance(self.table, ChecksRun):
             self.table.check_run(self)
         if self.start is not None:
@@ -184,6 +186,18 @@ class RunSpec(_Common):
         elif self.training.rehearsal:
             raise SchemaError("training.rehearsal", "cannot be combined with preferences")
 
+    def _check_lean_experts(self) -> None:
+        key = "optimizer.expert_bits"
+        if not self.traits.takes_lean_experts:
+            others = " or ".join(mode for mode in TABLES if traits_of(mode).takes_lean_experts)
+            raise SchemaError(
+                key, f"a run of mode {self.mode} cannot have 16-bit experts; mode {others} can"
+            )
+        if self.model.mixture is None:
+            raise SchemaError(key, "needs a Hugging Face model with [model.mixture]")
+        if self.model.lora is not None:
+            raise SchemaError(key, "applies to trained experts; model.base_bits is for frozen ones")
+
     def _check_start(self, start: StartSpec) -> None:
         if start.step >= self.training.steps:
             raise SchemaError(
@@ -194,6 +208,11 @@ class RunSpec(_Common):
     @property
     def has_own_data(self) -> bool:
         return self.data.is_private
+
+    @property
+    def has_lean_experts(self) -> bool:
+        """Whether the weights and the momentum of a mixture's experts are in 16 bits."""
+        return isinstance(self.optimizer, MuonSpec) and self.optimizer.expert_bits == 16
 
     @property
     def has_examples(self) -> bool:

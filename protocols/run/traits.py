@@ -49,6 +49,8 @@ class ModeTraits:
     """False if peers only run forward passes."""
     host_vectors: float = 4.0
     """Host memory for exchanging a whole model, in multiples of its trained parameters."""
+    takes_lean_experts: bool = False
+    """Whether it can share a model whose experts are in 16 bits; see `optimizer.expert_bits`."""
 
     def has(self, feature: Feature) -> bool:
         """Return whether the mode has a feature."""

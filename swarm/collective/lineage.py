@@ -32,6 +32,7 @@ from murmura.protocols.ports import PeerUnreachableError
 from murmura.swarm.calls import CALL_FAILURES, Incoming
 from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.collective.replica.replica import Replica
+from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.progress import advance
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
@@ -151,6 +152,7 @@ class Lineage:
         for span in replica.fragments.spans(fragment):
             block = replica.fragments.read(replica.outer.parameters, fragment, span)
             value = zlib.crc32(bytes_of(block), value)
+            spool.release(block)
             advance()
         return Checksum(fragment, replica.histories[fragment].hashes[0], value)
 

@@ -40,10 +40,10 @@ def round_seconds(run: RunSpec, learner: Learner) -> dict[str, float]:
 
     @contextmanager
     def timed(phase: str) -> Iterator[None]:
-        learner.flat[0].item()  # waits for the device
+        learner.hosted.flat[0].item()  # waits for the device
         began_s = time.perf_counter()
         yield
-        learner.flat[0].item()
+        learner.hosted.flat[0].item()
         times[phase].append(time.perf_counter() - began_s)
 
     for version in range(1, _ROUNDS + 1):

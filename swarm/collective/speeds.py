@@ -177,7 +177,7 @@ class Speeds:
         parameters = self._replica.outer.parameters
         seed = peer + test.lineage_hash + bytes(bytes_of(parameters[-_SEED_PARAMETERS:]))
         digests = []
-        with torch.no_grad(), self._learner.hosted.using(parameters), torch.enable_grad():
+        with torch.no_grad(), self._learner.whole.using(parameters), torch.enable_grad():
             for index in indices:
                 batch = self._batch(seed + bytes([index]), test.rows)
                 digests.append(self._learner.try_gradient(batch, _digest)[0])

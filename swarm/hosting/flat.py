@@ -35,7 +35,7 @@ def zeros_like(vector: Tensor, dtype: torch.dtype | None = None) -> Tensor:
     if not zeros.is_cpu:
         return zeros.zero_()
     for span in spans(len(zeros)):
-        zeros[span].zero_()
+        spool.release(zeros[span].zero_())
     return zeros
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import torch
@@ -22,7 +22,7 @@ _POLYNOMIALS: Final = (
 )
 """Each is the minimax odd quintic for the range that the previous one leaves (the method of
 arXiv:2505.16932). Together they map [0.01, 1] to [0.72, 1.28] in three iterations instead of five."""
-_STACK_ELEMENTS: Final = 1 << 20
+STACK_ELEMENTS: Final = 1 << 20
 """Small matrices of one shape are processed together, up to this size."""
 
 
@@ -40,6 +40,11 @@ def orthogonalize(matrices: Tensor) -> Tensor:
             gram = gram.div_(bound)
         x = torch.baddbmm(x, torch.baddbmm(gram, gram, gram, beta=b, alpha=c), x, beta=a)
     return x
+
+
+def update_scale(shape: Sequence[int]) -> float:
+    """Return the multiple of the rate for a matrix (rows, columns)."""
+    return math.sqrt(max(1.0, shape[0] / shape[1]))
 
 
 class FlatMuon:
@@ -71,7 +76,7 @@ class FlatMuon:
         """By name, for the parameters that use Adam. Muon has none."""
         self._stacks: list[list[Piece]] = []
         for shape, pieces in by_shape.items():
-            count = max(1, _STACK_ELEMENTS // math.prod(shape))
+            count = max(1, STACK_ELEMENTS // math.prod(shape))
             self._stacks += [pieces[at : at + count] for at in range(0, len(pieces), count)]
 
     def vectors(self) -> Mapping[str, Tensor]:
@@ -93,9 +98,8 @@ class FlatMuon:
             )
             updates = orthogonalize(nesterov)
             for piece, update in zip(stack, updates, strict=True):
-                scale = math.sqrt(max(1.0, piece.shape[0] / piece.shape[1]))
                 weights = _wide(self._parameters, piece).mul_(1.0 - rate * spec.weight_decay)
-                weights.sub_(update, alpha=rate * scale)
+                weights.sub_(update, alpha=rate * update_scale(piece.shape))
         for scale, pieces in self._adam.items():
             advance()
             self._apply_adam(gradient, pieces, rate * scale, step)

@@ -14,7 +14,7 @@ import threading
 import weakref
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 import numpy as np
 import torch
@@ -38,6 +38,15 @@ _HUGE_PAGES_BYTES: Final = 64 << 20
 _addresses: Final = weakref.WeakKeyDictionary[mmap.mmap, int]()
 _offloaded: Final = weakref.WeakKeyDictionary[torch.UntypedStorage, Path]()
 _lock: Final = threading.Lock()
+
+
+class Sliced(Protocol):
+    """A vector that is not one tensor."""
+
+    @property
+    def dtype(self) -> torch.dtype: ...
+    def __len__(self) -> int: ...
+    def __getitem__(self, span: slice, /) -> Tensor: ...
 
 
 def is_large(byte_count: int) -> bool:
@@ -153,11 +162,20 @@ def copy_into(target: Tensor, source: Tensor) -> None:
         place.copy_(block)
 
 
-def clone(vector: Tensor, folder: Path | None) -> Tensor:
+def clone(vector: Tensor | Sliced, folder: Path | None) -> Tensor:
     """Return a CPU copy of a vector (n,), spooled if it is large."""
+    if not isinstance(vector, Tensor):
+        return gathered(vector, empty(len(vector), vector.dtype, folder))
     copied = empty_like(vector) if _folder_of(vector) else empty(len(vector), vector.dtype, folder)
     copy_into(copied, vector)
     return copied
+
+
+def gathered(vector: Tensor | Sliced, out: Tensor) -> Tensor:
+    """Copy a vector (n,) to `out`, block by block, and return that."""
+    for span in spans(len(vector)):
+        copy_into(out[span], vector[span])
+    return out
 
 
 def staged(tensor: Tensor) -> Tensor:

@@ -55,14 +55,22 @@ class ExpertBatches:
     Args:
       matrix_elements: of an expert's largest matrix.
       scales_rows: frozen weights multiply float32 rows in float16.
+      elements_max: of the matrices of one batch, which has at least one.
     """
 
-    def __init__(self, rows: SortedRows, matrix_elements: int, *, scales_rows: bool) -> None:
+    def __init__(
+        self,
+        rows: SortedRows,
+        matrix_elements: int,
+        *,
+        scales_rows: bool,
+        elements_max: int | None = None,
+    ) -> None:
         device = rows.ends.device
         ends = rows.ends.cpu().long()
         counts = ends.diff(prepend=ends.new_zeros(1))
         used = counts.argsort(descending=True, stable=True)[: int(counts.count_nonzero())]
-        experts_max = max(1, GPU_WIDENED_ELEMENTS // matrix_elements)
+        experts_max = max(1, (elements_max or GPU_WIDENED_ELEMENTS) // matrix_elements)
         self._batches = list(batches_for(counts[used].tolist(), experts_max))
         self._used = send(used, device)
         self._scales_rows = scales_rows
@@ -75,6 +83,10 @@ class ExpertBatches:
         padding = torch.arange(self._batches[-1].rows.stop, device=device) % rows.token_count
         self.tokens = padding.index_copy_(0, places, rows.tokens)
         self.experts = torch.zeros_like(padding).index_copy_(0, places, rows.experts)
+
+    def __iter__(self) -> Iterator[tuple[Batch, Tensor]]:
+        """Yield each batch with the numbers of its experts, which are on the device."""
+        return ((batch, self._used[batch.experts]) for batch in self._batches)
 
     def product(self, rows: Tensor, stack: Tensor) -> Tensor:
         return cast("Tensor", _Product.apply(rows, stack, self))  # type: ignore[no-untyped-call]

@@ -16,13 +16,17 @@ from torch import Tensor, nn
 from torch.utils.checkpoint import checkpoint
 
 from murmura.swarm.hosting.device import autocast_dtype, has_grouped_product
+from murmura.swarm.hosting.lean_experts import momentum_of
 from murmura.swarm.huggingface.expert_batches import ExpertBatches
 from murmura.swarm.huggingface.frozen import FrozenWeight
 from murmura.swarm.huggingface.grouped import SortedRows
+from murmura.swarm.huggingface.lean_product import lean_product
+from murmura.swarm.models.footprint import LEAN_BATCH_ELEMENTS
 
 _IMPLEMENTATION: Final = "murmura"
 _BATCHED: Final = "murmura_may_round"
 """The attribute of experts that are multiplied in batches."""
+_STACKS: Final = ("gate_up_proj", "up_proj", "down_proj")
 
 
 class _Adapter(NamedTuple):
@@ -50,6 +54,17 @@ def batch_experts(network: nn.Module, may_round: Callable[[], bool]) -> None:
         weights = experts.down_proj
         if isinstance(weights, FrozenWeight) or not has_grouped_product(weights.device):
             setattr(experts, _BATCHED, may_round)
+
+
+def lean_stacks(network: nn.Module) -> dict[str, Tensor]:
+    """Return the weights of the experts that this module computes, which can be `LeanExperts`."""
+    return {
+        f"{path}.{name}": weights
+        for path, experts in network.named_modules()
+        if _is_replaceable(experts)
+        for name, weights in experts.named_parameters(recurse=False)
+        if name in _STACKS
+    }
 
 
 def separate_adapters(network: nn.Module) -> None:
@@ -88,14 +103,19 @@ def _forward(
     adapters: Mapping[str, _Adapter] | None = None,
 ) -> Tensor:
     """Return the weighted sum (T, C) of the outputs of each token's experts (T, k)."""
-    groups = _grouped(experts, top_k_index)
+    is_lean = momentum_of(experts, "down_proj") is not None
+    groups = _grouped(experts, top_k_index, is_lean=is_lean)
     # Autocast does not cover these products.
-    dtype = autocast_dtype(hidden_states.device) or experts.down_proj.dtype
+    dtype = autocast_dtype(hidden_states.device)
+    dtype = dtype or (hidden_states if is_lean else experts.down_proj).dtype
 
     def project(name: str, x: Tensor) -> Tensor:
         x = x.to(dtype)
         weights = getattr(experts, name)
-        y = groups.product(x, weights if experts.is_transposed else weights.mT)
+        if isinstance(groups, ExpertBatches) and (momentum := momentum_of(experts, name)):
+            y = lean_product(groups, x, weights, momentum, is_transposed=experts.is_transposed)
+        else:
+            y = groups.product(x, weights if experts.is_transposed else weights.mT)
         if adapters and name in adapters:
             left, right, scale = adapters[name]
             first, second = (left, right) if experts.is_transposed else (right.mT, left.mT)
@@ -118,10 +138,14 @@ def _forward(
     return weighted.sum(dim=1).to(hidden_states.dtype)
 
 
-def _grouped(experts: Any, chosen: Tensor) -> SortedRows | ExpertBatches:
+def _grouped(experts: Any, chosen: Tensor, *, is_lean: bool) -> SortedRows | ExpertBatches:
     rows = SortedRows(chosen, experts.num_experts)
     may_round = getattr(experts, _BATCHED, None)
-    if may_round is None or not len(chosen):
+    if not (is_lean or may_round) or not len(chosen):
         return rows
     elements = experts.down_proj.shape[1:].numel() * (1 + experts.has_gate)
+    if may_round is None or is_lean:
+        # A CPU gains nothing from batches, and single experts need no padding.
+        at_once = elements if chosen.is_cpu else LEAN_BATCH_ELEMENTS
+        return ExpertBatches(rows, elements, scales_rows=False, elements_max=at_once)
     return ExpertBatches(rows, elements, scales_rows=may_round())

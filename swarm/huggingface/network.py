@@ -19,6 +19,7 @@ from murmura.swarm.huggingface.causal_lm import (
 )
 from murmura.swarm.huggingface.cutting import build_cut
 from murmura.swarm.huggingface.initial_adapters import read_initial
+from murmura.swarm.huggingface.lean import build_lean
 from murmura.swarm.huggingface.mixture import Balance, expert_weights
 from murmura.swarm.huggingface.targets import add_stage_adapters
 from murmura.swarm.model_files.folder import has_weights
@@ -28,12 +29,20 @@ from murmura.swarm.models.footprint import UNTUNED_BITS, Activations, widened_by
 __all__ = ["PREFIX", "WHOLE", "CausalLm", "bare", "build", "build_whole", "count_parameters"]
 
 
-def build(spec: HuggingFaceSpec, cut: Cut, seed: int) -> CausalLm:
-    """Build a stage of the run's model from its local directory. Raises DataError."""
+def build(spec: HuggingFaceSpec, cut: Cut, seed: int, *, is_lean: bool = False) -> CausalLm:
+    """Build a stage of the run's model from its local directory. Raises DataError.
+
+    Args:
+      is_lean: build a whole mixture with 16-bit experts.
+    """
     folder = Path(spec.folder)
     if spec.lora is not None and not has_weights(folder, spec.files):
         raise DataError(f"{folder} has no weights, and adapters need a pretrained base model")
-    module = _load(spec, cut, seed, None if spec.lora is None else spec.base_bits)
+    if is_lean:
+        module = build_lean(folder, seed=seed, tied=spec.tied, files=spec.files)
+        bound_attention(module.network)
+    else:
+        module = _load(spec, cut, seed, None if spec.lora is None else spec.base_bits)
     if spec.lora is None:
         module.load_untuned = partial(_load, spec, cut, seed, UNTUNED_BITS)
     elif cut.is_first and cut.is_last:

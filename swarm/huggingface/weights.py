@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import functools
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
@@ -173,15 +173,21 @@ def fill(
     frozen_bits: int | None,
     place: Place | None = None,
     cache: WeightCache | None = None,
+    *,
+    lean: Collection[str] = (),
 ) -> None:
     """Replace a network's parameters and buffers. Tied parameters stay tied. Raises DataError.
 
     Args:
       frozen_bits: the most bits that a weight keeps; with None, all are trainable float32.
       place: converts or moves each frozen weight before the next is read.
+      lean: the parameters that become bfloat16, without a gradient.
     """
 
     def read(name: str) -> nn.Parameter:
+        if name in lean:
+            rounded = weights[name].to(torch.bfloat16, copy=True).contiguous()
+            return nn.Parameter(rounded, requires_grad=False)
         if frozen_bits is None:
             return nn.Parameter(weights[name].float())
         frozen = _frozen(weights, name, bits_of(network, name, frozen_bits), cache)

@@ -73,7 +73,9 @@ class Acceleration:
             log.info("training with bfloat16 products (`murmura run --no-cpu-bfloat16` does not)")
         # Rounding to 16 bits would swamp the difference between two perturbed losses.
         self._is_exact = run.is_zeroth_order
-        self.float16 = Float16(hosted) if wanted.float16 and _suits_float16(hosted) else None
+        # The gradient of 16-bit experts cannot be unscaled or taken back.
+        may_scale = wanted.float16 and not run.has_lean_experts
+        self.float16 = Float16(hosted) if may_scale and _suits_float16(hosted) else None
         self._parts: list[nn.Module] = []
         if isinstance(module, StageModule):
             if wanted.fused:

@@ -18,7 +18,7 @@ from murmura.swarm.answers.questions import Question
 from murmura.swarm.answers.subject import Reading, Subject
 from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.hosting.device import precision
-from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.hosting.lean_module import WholeModule
 from murmura.swarm.huggingface.untuned import Untuned
 from murmura.swarm.learner.reading import read_together
 from murmura.swarm.objectives.exam import Exam, if_possible
@@ -31,7 +31,7 @@ class Examinee:
     """Presents a hosted model to the `exam`, with any parameters."""
 
     def __init__(
-        self, run: RunSpec, corpus: Corpus, hosted: HostedModule, training_s: float
+        self, run: RunSpec, corpus: Corpus, hosted: WholeModule, training_s: float
     ) -> None:
         from murmura.swarm.huggingface.text_model import writer_of
 

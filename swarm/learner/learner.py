@@ -6,6 +6,7 @@ import functools
 import math
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import ClassVar, Final, TypeVar
 
@@ -14,11 +15,13 @@ from torch import Tensor
 
 from murmura.protocols.earlier_names import formerly
 from murmura.protocols.run import RunSpec
+from murmura.protocols.run.optimizer import MuonSpec
 from murmura.protocols.run.quota import Quota
 from murmura.swarm.hosting import finite, spool
 from murmura.swarm.hosting.device import launch_seconds, precision
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.flat import FlatLayout, spans
+from murmura.swarm.hosting.lean_module import LeanModule, WholeModule
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
@@ -77,11 +80,16 @@ class Learner:
         self._writing = Turns()
         optimizer = NoOptimizer if run.is_zeroth_order else run.optimizer
         self.hosted = HostedModule(task.build(seed), optimizer, device=device)
+        self.whole: WholeModule = self.hosted
+        """Unlike `hosted`, it includes 16-bit experts."""
+        if isinstance(optimizer, MuonSpec) and run.has_lean_experts:
+            self.whole = LeanModule(self.hosted, optimizer)
         acceleration = Acceleration(run, self.hosted, speedups, spare_bytes)
         microbatches = Microbatches(
             run, self.hosted, task.at_once, spare_bytes, is_mixed=acceleration.is_mixed
         )
         self.passes = Passes(self.hosted, microbatches, task.loss, acceleration)
+        self.passes.reset_gradient = self.whole.reset_gradient
         self.workers = workers
         self.has_samples: Callable[[Sequence[int]], bool] = lambda positions: True
         """Whether drawing these would need no download."""
@@ -95,12 +103,12 @@ class Learner:
 
     @property
     def flat(self) -> Tensor:
-        """All trained parameters as one vector (n,), sharing the model's memory."""
-        return self.hosted.flat
+        """All trained parameters as one vector (n,), sharing the model's memory. See `LeanModule.flat`."""
+        return self.whole.flat
 
     @property
     def layout(self) -> FlatLayout:
-        return self.hosted.layout
+        return self.whole.layout
 
     @property
     def evaluator(self) -> Evaluator:
@@ -116,7 +124,8 @@ class Learner:
     def named_parameters(self) -> list[tuple[str, torch.nn.Parameter]]:
         """Return the trained parameters with their names, in the module's order."""
         named = self.hosted.module.named_parameters()
-        return [(name, parameter) for name, parameter in named if parameter.requires_grad]
+        trained = {piece.name for piece in self.layout.pieces}
+        return [(name, parameter) for name, parameter in named if name in trained]
 
     def train_batch(self, correction: Correction = NO_CORRECTION) -> TrainedBatch:
         """Take one inner step on the next batch."""
@@ -166,29 +175,34 @@ class Learner:
         return self._train(self._in_order(positions), scale * rate, correction)
 
     def _train(self, batch: Batch, rate: float, correction: Correction) -> TrainedBatch:
-        hosted = self.hosted
+        whole = self.whole
         started_s = time.perf_counter()
         value, gradient = self._differentiate(batch)
         gradient_s = time.perf_counter() - started_s
         self._correct(gradient, correction)
         norm = finite.norm(gradient)
         if not (math.isfinite(value) and math.isfinite(norm)):
-            hosted.reset_gradient()
+            whole.reset_gradient()
             return TrainedBatch(value, finite=False)
         clip_norm = self._run.optimizer.clip_norm
         if 0.0 < clip_norm < norm:
             gradient.mul_(clip_norm / norm)
         try:
-            hosted.apply(gradient, rate=rate)
+            whole.apply(gradient, rate=rate)
         except NonFiniteError:
-            hosted.reset_gradient()
+            whole.reset_gradient()
             return TrainedBatch(value, finite=False)
         return TrainedBatch(value, finite=True, gradient_s=self._proportional(gradient_s))
 
     def try_gradient(self, batch: Batch, read: Callable[[Tensor], T]) -> tuple[T, float]:
-        """Return what `read` finds in a batch's gradient (n,), and its time. No step is taken."""
+        """Return what `read` finds in a batch's gradient (n,), and its time. No step is taken.
+
+        The gradient of 16-bit experts is computed, but left out.
+        """
+        whole = self.whole
         started_s = time.perf_counter()
-        found = read(self._differentiate(batch)[1])
+        with whole.experts.ignoring_gradients() if isinstance(whole, LeanModule) else nullcontext():
+            found = read(self._differentiate(batch)[1])
         passes_s = time.perf_counter() - started_s
         self.hosted.reset_gradient()
         return found, self._proportional(passes_s)
@@ -228,7 +242,7 @@ class Learner:
     @torch.no_grad()
     def loss_on(self, vector: Tensor, batch: Batch) -> float:
         """Return the mean loss over a batch with these parameters (n,)."""
-        with self.hosted.using(vector):
+        with self.whole.using(vector):
             return self._compute(batch, gradient=False)
 
     def score(self, vector: Tensor, batch: Batch) -> float:
@@ -242,8 +256,8 @@ class Learner:
     @torch.no_grad()
     def sample_scores(self, vector: Tensor, samples: Sequence[Batch]) -> list[float]:
         """Return the `score` of each single sample in full precision, loading the vector (n,) once."""
-        with self.hosted.using(vector), self.passes.acceleration.without_autocast():
-            loaded = self.hosted.in_use
+        with self.whole.using(vector), self.passes.acceleration.without_autocast():
+            loaded = self.whole.in_use
             return [self.score(loaded, sample) for sample in samples]
 
     @torch.no_grad()
@@ -291,7 +305,7 @@ class Learner:
     @torch.no_grad()
     def evaluate_on(self, vector: Tensor, *, writes: bool = False) -> Evaluation:
         """Evaluate these parameters (n,) instead of the model's own."""
-        with self.hosted.using(vector):
+        with self.whole.using(vector):
             return self.evaluate(writes=writes)
 
     @torch.no_grad()
@@ -300,19 +314,19 @@ class Learner:
         if vector is None:
             build = functools.partial(self.task.build, self._seed)
             model_kind(self._run.model).reinitialize(self.hosted.module, build)
-        self.hosted.restart(self.flat if vector is None else vector)
+        self.whole.restart(self.flat if vector is None else vector)
         for name, buffer in self.hosted.module.named_buffers():
             buffer.copy_(self._initial_buffers[name])
 
     def state(self) -> tuple[int, Mapping[str, Tensor]]:
         """Like `snapshot`, but with views that the next step changes."""
-        return self.trained, self.hosted.state(compact=True)
+        return self.trained, self.whole.state(compact=True)
 
     def snapshot(self) -> tuple[int, Mapping[str, Tensor]]:
         """Return the batch count and a copy of the training state."""
-        return self.trained, self.hosted.snapshot(compact=True)
+        return self.trained, self.whole.snapshot(compact=True)
 
     def load(self, tensors: Mapping[str, Tensor], *, trained: int) -> None:
         """Resume from a snapshot."""
-        self.hosted.load(tensors)
+        self.whole.load(tensors)
         self.trained = trained

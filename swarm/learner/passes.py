@@ -52,6 +52,8 @@ class Passes:
         self.acceleration = acceleration
         self.before_waiting: Callable[[], None] = lambda: None
         """Work for the host once all backward passes are queued on the device."""
+        self.reset_gradient: Callable[[], None] = hosted.reset_gradient
+        """Discards what a failed pass has accumulated."""
 
     def compute(self, share: Batch, samples: int, *, gradient: bool) -> float:
         """Return a share's part of the mean loss over a batch of this many samples.
@@ -83,7 +85,7 @@ class Passes:
             self.before_waiting()
             return float(sum(torch.stack(values).tolist()))
         except BaseException:
-            self.hosted.reset_gradient()
+            self.reset_gradient()
             raise
 
     @torch.no_grad()

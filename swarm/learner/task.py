@@ -353,6 +353,8 @@ class TextTask:
         return max(1, _LOGITS_MAX // (self._spec.vocabulary * self._spec.context))
 
     def build(self, seed: int) -> nn.Module:
+        if self._run.has_lean_experts:
+            return model_kind(self._spec).build_lean(seed)
         return build_stage(self._spec, 1, 0, seed)
 
     def prepare(self, module: nn.Module) -> None:

@@ -25,6 +25,8 @@ _GPU_CHUNK_LOGITS: Final = 1 << 27
 """Each chunk reads the whole head and produces a gradient of it, which limits a GPU's speed."""
 GPU_WIDENED_ELEMENTS: Final = 1 << 27
 """The frozen weights that a GPU widens at once."""
+LEAN_BATCH_ELEMENTS: Final = 1 << 25
+"""The weights of 16-bit experts that a GPU multiplies at once."""
 GPU_SHARE: Final = 0.8
 """Of a GPU's free memory. The rest is left to fragmentation and to errors of the estimate."""
 UNTUNED_BITS: Final = 16

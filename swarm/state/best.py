@@ -21,7 +21,7 @@ from murmura.swarm.state.part import PartFacts
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from murmura.swarm.hosting.module import HostedModule
+    from murmura.swarm.hosting.lean_module import WholeModule
 
 _KEPT: Final = 2
 """With the previous best, a pipeline has a complete model if it crashes while its stages write."""
@@ -137,7 +137,7 @@ class BestStore:
                 raise CheckpointRefusedError(f"step {part.validation.step} is not on this node")
             return load_checkpoint(checkpoint, None)
 
-    def load_vector(self, part: BestPart, hosted: HostedModule) -> Tensor:
+    def load_vector(self, part: BestPart, hosted: WholeModule) -> Tensor:
         """Like `load`, as a vector (n,) on the host for `hosted.using`."""
         from murmura.swarm.hosting import spool  # loads torch
 

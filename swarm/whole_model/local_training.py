@@ -216,7 +216,7 @@ class LocalTraining:
     def _examinee(self, training_s: float) -> Examinee | None:
         if self.learner is None or self.task is None or self.task.text is None:
             return None
-        return Examinee(self._run, as_corpus(self.task.text), self.learner.hosted, training_s)
+        return Examinee(self._run, as_corpus(self.task.text), self.learner.whole, training_s)
 
     def _against_best(
         self,
@@ -231,7 +231,7 @@ class LocalTraining:
 
         def compared() -> Earlier | None:
             assert self.learner is not None
-            earlier = examinee.with_parameters(store.load_vector(part, self.learner.hosted))
+            earlier = examinee.with_parameters(store.load_vector(part, self.learner.whole))
             return compare(earlier, best.step, examinee.with_parameters(parameters))
 
         return if_possible("the best checkpoint", compared)

@@ -83,7 +83,6 @@ def _first(batches: Batches, samples: int) -> Batches:
 
 
 def _step_s(learner: Learner) -> float:
-    hosted = learner.hosted
     began_s = time.perf_counter()
-    hosted.apply(hosted.gradient() * 0.5, rate=0.0)
+    learner.whole.apply(learner.hosted.gradient() * 0.5, rate=0.0)
     return time.perf_counter() - began_s

@@ -84,6 +84,7 @@ class Scorer:
             self._buffer = spool.empty_like(parameters)
         for span in spool.spans(len(parameters)):
             torch.sub(parameters[span], mean[span], out=self._buffer[span])
+            spool.release(parameters[span])
             advance()
         self._prepared = weakref.ref(mean)
 

@@ -23,6 +23,7 @@ from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.device import on_host, send
 from murmura.swarm.hosting.finite import require_finite
 from murmura.swarm.hosting.flat import FlatLayout
+from murmura.swarm.hosting.mixed_vector import MixedVector
 from murmura.swarm.hosting.progress import advance
 
 
@@ -143,7 +144,7 @@ class OuterMethod(ABC):
         dtype = self.parameters.dtype
         gradient = spool.empty(size, dtype, folder) if out is None else out
         for span, own in self._local_blocks(local, fragment):
-            spool.release(self._outer_gradient(own, fragment, span, gradient[span]))
+            spool.release(self._outer_gradient(local, own, fragment, span, gradient[span]))
         return gradient
 
     @torch.no_grad()
@@ -153,7 +154,7 @@ class OuterMethod(ABC):
         """Return the outer gradient minus an earlier one, which `out` may be. Raises NonFiniteError."""
         block = torch.empty(self.fragments.spans(fragment)[0].stop, dtype=self.parameters.dtype)
         for span, own in self._local_blocks(local, fragment):
-            now = self._outer_gradient(own, fragment, span, block[: span.stop - span.start])
+            now = self._outer_gradient(local, own, fragment, span, block[: span.stop - span.start])
             torch.sub(now, earlier[span], out=out[span])
             spool.release(earlier[span])
             spool.release(out[span])
@@ -164,8 +165,16 @@ class OuterMethod(ABC):
         blocks = on_host(self.fragments.read(local, fragment, span) for span in spans)
         return zip(spans, blocks, strict=True)
 
-    def _outer_gradient(self, own: Tensor, fragment: int, span: slice, out: Tensor) -> Tensor:
-        torch.sub(self.fragments.read(self.parameters, fragment, span), own, out=out)
+    def _start(self, local: Tensor, fragment: int, span: slice) -> Tensor:
+        """Return a range of the outer parameters as the local model starts from it."""
+        start = _as_held(local, self.fragments.read(self.parameters, fragment, span), span)
+        self.fragments.release(self.parameters, fragment, span)
+        return start
+
+    def _outer_gradient(
+        self, local: Tensor, own: Tensor, fragment: int, span: slice, out: Tensor
+    ) -> Tensor:
+        torch.sub(self._start(local, fragment, span), own, out=out)
         require_finite(out)
         advance()
         return out
@@ -180,7 +189,7 @@ class OuterMethod(ABC):
           since: (size,), subtracted from the result.
         """
         for span in self.fragments.spans(fragment):
-            mixed = send(self.fragments.read(self.parameters, fragment, span), local.device)
+            mixed = send(self._start(local, fragment, span), local.device)
             if kept:
                 mixed = mixed.lerp(self.fragments.read(local, fragment, span), kept)
             if since is not None:
@@ -213,7 +222,8 @@ class OuterMethod(ABC):
         vectors = self.vectors()
 
         def adopted(span: slice) -> Sequence[Tensor]:
-            moved = state["parameters"][span] - read(self.parameters, fragment, span)
+            theirs = _as_held(local, state["parameters"][span], span)
+            moved = theirs - self._start(local, fragment, span)
             if counted is not None:
                 moved += counted[span]
                 spool.release(counted[span])
@@ -239,6 +249,8 @@ class OuterMethod(ABC):
             for values in compute(span):
                 require_finite(values)
                 spool.release(values)
+            for vector in vectors:
+                self.fragments.release(vector, fragment, span)
             advance()
         first = compute(spans[0])
         require_finite(*first)
@@ -258,3 +270,11 @@ class OuterMethod(ABC):
         """Return what `adopt` takes. Without `copy`, it may share the live state's memory."""
         take = self.fragments.gather if copy else self.fragments.read
         return {name: take(vector, fragment) for name, vector in self.vectors().items()}
+
+
+def _as_held(local: Tensor | MixedVector, values: Tensor, span: slice) -> Tensor:
+    """Round a range like the local model, so that its outer gradient has only what it has trained.
+
+    A model with 16-bit experts has one fragment.
+    """
+    return local.nearest(values, span) if isinstance(local, MixedVector) else values

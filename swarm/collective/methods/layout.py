@@ -69,6 +69,13 @@ class Fragments:
         for place in self._places(fragment, span):
             out[place] = values[at : at + place.stop - place.start]
             at += place.stop - place.start
+        self.release(out, fragment, span)
+
+    def release(self, vector: Tensor | spool.Sliced, fragment: int, span: slice) -> None:
+        """Drop a range of a fragment from resident memory, if the vector (n,) is spooled."""
+        if isinstance(vector, Tensor):
+            for place in self._places(fragment, span):
+                spool.release(vector[place])
 
     def _places(self, fragment: int, span: slice) -> list[slice]:
         first, last, _ = span.indices(self.size(fragment))

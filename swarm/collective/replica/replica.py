@@ -26,6 +26,7 @@ from murmura.swarm.collective.methods.diloco import Fragments
 from murmura.swarm.collective.replica.history import MEMBERS, PLAN, History, split_names
 from murmura.swarm.collective.replica.inner import Base, InnerLoop
 from murmura.swarm.hosting import spool
+from murmura.swarm.hosting.mixed_vector import MixedVector
 from murmura.swarm.hosting.module import STEP
 from murmura.swarm.learner.model import Correction, LocalModel, TrainedBatch
 from murmura.swarm.learner.task import Evaluation
@@ -67,7 +68,9 @@ class Replica:
         self.training_seconds = 0.0
         """Wall time of this process's training steps, without evaluation."""
         self.fragments = Fragments(learner.layout, names)
-        self.outer = (method or method_named(spec.method))(spec, self.fragments, learner.flat)
+        self.outer = (method or method_named(spec.method))(
+            spec, self.fragments, _initial(learner.flat, folder)
+        )
         self.outer.spool_folder = folder
         if spare_bytes is not None and spool.is_large(self.outer.parameters.nbytes):
             self.outer.spools_copies = self.outer_bytes > spare_bytes
@@ -363,3 +366,10 @@ class Replica:
                 fragment.may_count = self.maybe_submitted[index][0]
             found.append(fragment)
         return found
+
+
+def _initial(local: Tensor | MixedVector, folder: Path | None) -> Tensor:
+    """Return the first outer parameters. With 16-bit experts, all vectors like them are files."""
+    if isinstance(local, Tensor):
+        return local
+    return spool.gathered(local, spool.offloaded(len(local), local.dtype, folder))

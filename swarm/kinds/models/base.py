@@ -119,6 +119,10 @@ class ModelKind(Generic[SpecT]):
         """Build some layers of a language model. Raises UnknownModelError."""
         raise UnknownModelError(f"a model of kind {self.spec.kind!r} cannot read text")
 
+    def build_lean(self, seed: int) -> StageModule:
+        """Build a whole mixture with 16-bit experts. Raises UnknownModelError."""
+        raise UnknownModelError(f"a model of kind {self.spec.kind!r} has no 16-bit experts")
+
     def build_outline(self, cut: Cut) -> StageModule:
         """Build a stage only for the names and shapes of its parameters."""
         return self.build_stage(cut, 0)

@@ -16,6 +16,7 @@ from murmura.swarm.kinds.models.base import Cache, Chat, ModelKind, Writer
 from murmura.swarm.model_files.config import open_config
 from murmura.swarm.model_files.folder import has_weights, is_partial, weight_files
 from murmura.swarm.models.cut import Cut
+from murmura.swarm.models.footprint import whole
 from murmura.swarm.tokenizers.loading import Vocabulary
 
 if TYPE_CHECKING:
@@ -100,6 +101,11 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
         from murmura.swarm.huggingface.network import build
 
         return build(self.spec, cut, seed)
+
+    def build_lean(self, seed: int) -> StageModule:
+        from murmura.swarm.huggingface.network import build
+
+        return build(self.spec, whole(self.spec), seed, is_lean=True)
 
     def build_outline(self, cut: Cut) -> StageModule:
         from murmura.swarm.huggingface.opening import stage_outline
