@@ -13,6 +13,7 @@ from murmura.swarm.collective.defaults import DEFAULT_TABLE
 from murmura.swarm.collective.methods import check_installed
 from murmura.swarm.collective.replica import OUTER, OWN
 from murmura.swarm.collective.timing import best_method, estimate
+from murmura.swarm.hosting.device_names import device_names
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.forecast import forecast
@@ -24,6 +25,11 @@ MODE: Final = "collective"
 
 def _check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
     check_node_options(run, node_options)
+    if run.has_lean_experts and len(device_names(node_options.device)) > 1:
+        raise ValueError(
+            f"the run {run.name} has 16-bit experts, which a node trains on one device, not on"
+            f" {node_options.device}"
+        )
     check_installed(run.settings(CollectiveSpec).method)
 
 
@@ -37,6 +43,8 @@ def _unused_settings(run: RunSpec) -> UnusedSettings:
         keys = (item.name for item in dataclasses.fields(run.optimizer))
         yield "optimizer", tuple(key for key in keys if key not in schedule), with_method
         yield "data", ("fedprox",), with_method
+    if run.optimizer.kind == "muon" and not run.has_lean_experts:
+        yield "optimizer", ("expert_momentum",), "without expert_bits = 16"
     if run.security.verify:
         yield "collective", ("resume_exchanges",), "with verify = true"
     if not spec.tau_max:

@@ -27,5 +27,6 @@ def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
     except DataError:
         return
     learner = Learner(run, task, task.batches(0, salt=b""), seed=run.seed)
-    _, tensors = Replica(learner, run.settings(CollectiveSpec), method).live()
+    folder = next((checkpoint.folder for checkpoint in checkpoints), None)
+    _, tensors = Replica(learner, run.settings(CollectiveSpec), method, folder).live()
     check_whole(expected_specs(tensors), checkpoints)

@@ -140,13 +140,15 @@ def best_method(run: RunSpec, nodes: int, machine: MemberSpeed) -> MethodChoice:
 
     If the link is too slow to share the run with the default, return the one that sends least.
     """
-    forecasts = {
-        method: scaling(replace(run, table=replace(run.table, method=method)), nodes, machine)
-        for method in ("diloco", "lion")
-    }
-    default = forecasts["diloco"]
-    lion = forecasts["lion"]
+
+    def forecast(method: str) -> Scaling:
+        return scaling(replace(run, table=replace(run.table, method=method)), nodes, machine)
+
+    default = forecast("diloco")
     unlimited = scaling(run, nodes, replace(machine, upload_bytes_s=math.inf))
     is_too_slow = default.active_nodes == 1 < unlimited.active_nodes
-    method = "lion" if is_too_slow or lion.speedup > _GAIN_MIN * default.speedup else "diloco"
-    return MethodChoice(method, forecasts[method], is_too_slow)
+    if not run.has_lean_experts:  # they exclude other methods
+        lion = forecast("lion")
+        if is_too_slow or lion.speedup > _GAIN_MIN * default.speedup:
+            return MethodChoice("lion", lion, is_too_slow)
+    return MethodChoice("diloco", default, is_too_slow)

@@ -6,9 +6,12 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+import torch
 from torch import Tensor
 
 from murmura.swarm.export.single_file import ExportError, read_export
+from murmura.swarm.hosting import spool
+from murmura.swarm.hosting.flat import FlatLayout
 from murmura.swarm.hosting.module import PARAMETERS
 from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError
@@ -43,7 +46,13 @@ class PartsMissingError(ExportError):
 
 def load_parameters(checkpoint: Checkpoint) -> dict[str, Tensor]:
     """Return a checkpoint's parameters, without optimizer state. Raises CheckpointRefusedError."""
-    return parameters_of(load_checkpoint(checkpoint, None))
+    parameters = parameters_of(load_checkpoint(checkpoint, None))
+    lean = {name: tuple(p.shape) for name, p in parameters.items() if p.dtype == torch.bfloat16}
+    layout = FlatLayout(lean)  # 16-bit experts, in the local model of a peer that trains alone
+    widened = layout.views(spool.empty(layout.elements, torch.float32, checkpoint.folder))
+    for name, view in widened.items():
+        spool.copy_into(view, parameters[name])
+    return SpooledTensors(parameters | widened)
 
 
 def load_start(start: StartFile) -> StoredModel:

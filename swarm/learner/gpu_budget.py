@@ -20,7 +20,8 @@ _MEASUREMENTS: Final = 64
 class GpuBudget:
     """Pure arithmetic. Budgets are in the estimate's bytes, in which a model chooses its savings."""
 
-    def __init__(self, model: Transformer, *, is_mixed: bool) -> None:
+    def __init__(self, model: Transformer, *, is_mixed: bool, is_lean: bool = False) -> None:
+        self._is_lean = is_lean
         self._model = model
         self._cut = footprint.whole(model)
         activations = footprint.Activations.of(model, self._cut)
@@ -32,7 +33,9 @@ class GpuBudget:
 
     @property
     def budget(self) -> int:
-        room = footprint.gpu_activation_bytes(self._model, self._cut, self.free_bytes)
+        room = footprint.gpu_activation_bytes(
+            self._model, self._cut, self.free_bytes, is_lean=self._is_lean
+        )
         return int(room / max(self._ratios, default=1.0))
 
     @property
@@ -47,6 +50,7 @@ class GpuBudget:
         """Learn from a step whose largest microbatch had this many tokens."""
         savings = self._activations.savings(tokens, self.budget, on_cpu=False)
         estimate = self._activations.size(tokens, savings)
-        measured = peak_bytes - footprint.gpu_working_bytes(self._model, self._cut)
+        fixed = footprint.gpu_working_bytes(self._model, self._cut, is_lean=self._is_lean)
+        measured = peak_bytes - fixed
         if estimate and max(estimate, measured) >= _TELLING_SHARE * self.budget:
             self._ratios.append(max(_RATIO_MIN, measured / estimate))

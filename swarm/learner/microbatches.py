@@ -58,7 +58,7 @@ class Microbatches:
         self._largest_tokens = 0
         self._gpu = None
         if self._model and has_own_memory(hosted.device):
-            self._gpu = GpuBudget(self._model, is_mixed=is_mixed)
+            self._gpu = GpuBudget(self._model, is_mixed=is_mixed, is_lean=run.has_lean_experts)
         self._shortage = Shortage()
         self.activation_budget = spare_bytes
         self._plan()

@@ -30,11 +30,18 @@ LEAN_BATCH_ELEMENTS: Final = 1 << 25
 GPU_SHARE: Final = 0.8
 """Of a GPU's free memory. The rest is left to fragmentation and to errors of the estimate."""
 UNTUNED_BITS: Final = 16
+OUTER_VECTORS: Final = 2
+"""The shared weights and their momentum, which a member has beside its own model."""
 _LOGIT_COPIES: Final = 3
 """Log probabilities, their gradient and that of the logits exist at the same time."""
 _COPIED_BYTES_MAX: Final = 256 << 20
 _WIDENED_BYTES_MAX: Final = 1 << 30
 _SAMPLE_BYTES: Final = 64
+_LEAN_BATCH_BYTES: Final = 8
+"""Per element: a gathered momentum, its sum in float32, and that rounded again."""
+_MUON_BYTES: Final = 20
+_DRAWN_BYTES: Final = 16
+"""`fill_uniform` takes 24 bytes per element, and the larger stack is two thirds of a layer."""
 _LAYER_VECTORS: Final = 16
 """A layer's norms and biases, in multiples of its width. GPT-2 has 13."""
 FROZEN_BITS: Final = {32: 32.0, 16: 16.0, 8: 8.25, 4: 4.25}
@@ -104,13 +111,42 @@ def optimizer_vectors(optimizer: OptimizerSpec) -> float:
             return 2.0
 
 
+def lean_parameters(model: Transformer, optimizer: OptimizerSpec) -> int:
+    """Count the parameters of 16-bit experts."""
+    is_lean = isinstance(optimizer, MuonSpec) and optimizer.expert_bits == 16
+    return model.mixture.parameters if is_lean and model.mixture else 0
+
+
+def trained_bytes(model: Transformer, optimizer: OptimizerSpec) -> int:
+    """Return the size of a whole model's trained parameters."""
+    lean = lean_parameters(model, optimizer)
+    return DTYPE_BYTES[model.dtype] * (trained_parameters(model, whole(model)) - lean) + 2 * lean
+
+
+def lean_working_bytes(model: Transformer) -> int:
+    """Return the temporaries of a pass or a step of 16-bit experts, and the trunk's 16-bit copy."""
+    assert model.mixture is not None
+    layer = model.mixture.parameters // model.layers
+    matrix = layer // model.mixture.experts
+    batch = min(layer, max(matrix, LEAN_BATCH_ELEMENTS))
+    trunk = model.parameters - model.mixture.parameters
+    return 2 * trunk + max(_LEAN_BATCH_BYTES * batch, _MUON_BYTES * matrix)
+
+
+def lean_loading_bytes(model: Transformer) -> int:
+    """Return the host memory for drawing initial weights: a second trunk, and one layer's experts."""
+    assert model.mixture is not None
+    experts = model.mixture.parameters
+    return 4 * (model.parameters - experts) + _DRAWN_BYTES * experts // model.layers
+
+
 def optimizer_bytes(model: Transformer, optimizer: OptimizerSpec) -> int:
     """Return the size of a whole model's optimizer state."""
     trained = trained_parameters(model, whole(model))
     size = DTYPE_BYTES[model.dtype]
     if not isinstance(optimizer, MuonSpec):
         return int(optimizer_vectors(optimizer) * size * trained)
-    return size * (trained + min(trained, _adam_parameters(model, optimizer)))
+    return trained_bytes(model, optimizer) + size * min(trained, _adam_parameters(model, optimizer))
 
 
 def _adam_parameters(model: Transformer, optimizer: MuonSpec) -> int:
@@ -130,13 +166,17 @@ def temporary_bytes(model: Transformer, cut: Cut) -> int:
     return 3 * model.vocabulary * model.width * DTYPE_BYTES[model.dtype]
 
 
-def gpu_activation_bytes(model: Transformer, cut: Cut, free_bytes: int) -> int:
+def gpu_activation_bytes(
+    model: Transformer, cut: Cut, free_bytes: int, *, is_lean: bool = False
+) -> int:
     """Return what activations may take of a GPU's own memory, once the gradients have theirs."""
-    return max(0, int(GPU_SHARE * (free_bytes - gpu_working_bytes(model, cut))))
+    return max(0, int(GPU_SHARE * (free_bytes - gpu_working_bytes(model, cut, is_lean=is_lean))))
 
 
-def gpu_working_bytes(model: Transformer, cut: Cut) -> int:
+def gpu_working_bytes(model: Transformer, cut: Cut, *, is_lean: bool = False) -> int:
     """Return what a pass takes at any length: above all, 16-bit copies of the weights in use."""
+    if is_lean:
+        return lean_working_bytes(model) + temporary_bytes(model, cut) // 2
     copied = trained_parameters(model, cut)
     if model.lora and model.base_bits == 32:
         copied += parameters_of(model, cut)

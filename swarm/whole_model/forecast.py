@@ -8,6 +8,7 @@ from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.run import RunSpec
+from murmura.protocols.run.model import Transformer
 from murmura.protocols.verification.audit import KEPT_MAX
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import Forecast
@@ -71,17 +72,36 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     # Members of a verified run must compute alike, so none adapts its steps to its memory.
     least = most if run.security.verify else activations.size_within(run.sample_tokens_max, 0)
     most += 0 if run.security.verify else footprint.widened_bytes(model, cut)
-    return (
-        Forecast(
-            "the whole model",
-            footprint.parameters_of(model, cut),
-            memory_bytes=device + shared,
-            device_bytes=device,
-            # The model is loaded on the host, and swapped there to evaluate other parameters.
-            host_bytes=max(weights + footprint.loading_bytes(model), shared + vector),
-            activation_bytes_min=least,
-            activation_bytes_max=most,
-            gpu_activation_bytes_max=activations.size(tokens, footprint.Savings()),
-            worker_bytes=0 if run.security.verify else worker,
-        ),
+    part = Forecast(
+        "the whole model",
+        footprint.parameters_of(model, cut),
+        memory_bytes=device + shared,
+        device_bytes=device,
+        # The model is loaded on the host, and swapped there to evaluate other parameters.
+        host_bytes=max(weights + footprint.loading_bytes(model), shared + vector),
+        activation_bytes_min=least,
+        activation_bytes_max=most,
+        gpu_activation_bytes_max=activations.size(tokens, footprint.Savings()),
+        worker_bytes=0 if run.security.verify else worker,
+    )
+    return (_with_lean_experts(part, run, model, shared) if run.has_lean_experts else part,)
+
+
+def _with_lean_experts(part: Forecast, run: RunSpec, model: Transformer, shared: int) -> Forecast:
+    """The experts have no gradient, and a large outer state is in files. It uses one device."""
+    weights = footprint.trained_bytes(model, run.optimizer)
+    gradient = 4 * (model.parameters - footprint.lean_parameters(model, run.optimizer))
+    device = weights + gradient + footprint.optimizer_bytes(model, run.optimizer)
+    device += footprint.temporary_bytes(model, footprint.whole(model))
+    device += footprint.lean_working_bytes(model)
+    vector = 4 * model.parameters
+    shared -= max(0, footprint.OUTER_VECTORS * vector - footprint.copied_bytes(vector))
+    shared += weights  # they wait on the host while other parameters are evaluated
+    loading = weights + footprint.lean_loading_bytes(model)
+    return replace(
+        part,
+        memory_bytes=max(loading, device + shared),
+        device_bytes=device,
+        host_bytes=max(loading, shared),
+        worker_bytes=0,
     )

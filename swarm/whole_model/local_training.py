@@ -101,7 +101,7 @@ class LocalTraining:
             self._run, task, batches, wanted, seed=seed, spare_bytes=spare_bytes, speedups=speedups
         )
         learner.has_samples = self._context.source.has
-        if idle := idle_gpus(wanted, learner.hosted.device):
+        if not self._run.has_lean_experts and (idle := idle_gpus(wanted, learner.hosted.device)):
             self._advice = (f"idle GPUs: {', '.join(idle)}; `--device all` uses them",)
             log.warning("%s", *self._advice)
         return learner

@@ -85,6 +85,7 @@ class Choices:
     all_weights: bool = False
     base_bits: Literal[4, 8, 16, 32] | None = None
     optimizer_bits: Literal[8, 32] | None = None
+    expert_bits: Literal[16, 32] | None = None
     gpu: str = ""
     """The members' card, as `card_named` finds it."""
     gpu_memory: int = 0

@@ -109,6 +109,18 @@ _RULES: Final = (
         "--stages and --lora require --model; `murmura help run-file` shows how to write a pipeline"
         " for the built-in model",
     ),
+    _Refuse(
+        lambda c: c.expert_bits and not (c.model or (c.size and c.moe)),
+        "--expert-bits requires --size with --moe, or --model",
+    ),
+    _Refuse(
+        lambda c: c.expert_bits == 16 and not traits_of(c.run_mode).takes_lean_experts,
+        "--expert-bits 16 is for collective mode, so it excludes --stages and another --mode",
+    ),
+    _Refuse(
+        lambda c: c.expert_bits == 16 and (c.rank or c.own_data or c.optimizer_bits == 8),
+        "--expert-bits 16 excludes --lora, --own-data and --optimizer-bits 8",
+    ),
     _Refuse(lambda c: c.base_bits and not c.rank, "--base-bits requires --lora"),
     _Refuse(
         lambda c: len(c.memory) not in (0, 1, c.stages),

@@ -117,8 +117,7 @@ def _pipeline_seconds(draft: Draft, choices: Choices, found: Findings) -> float:
 def _design(choices: Choices, found: Findings) -> Design:
     if found.model is None:
         return byte_model.design(choices, found)
-    is_shared_text = found.data.is_plain_text and not choices.own_data
-    if is_shared_text and not found.has_weights and choices.teach != "facts":
+    if pretraining.applies(choices, found):
         return pretraining.design(choices, found, found.model)
     return fine_tuning.design(choices, found, found.model)
 

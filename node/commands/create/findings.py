@@ -53,3 +53,5 @@ class Findings:
     has_weights: bool = False
     attends_packed: bool = False
     """Its stages can compute packed rows without padding them again."""
+    takes_lean_experts: bool = False
+    """It is a mixture whose experts can be trained in 16 bits."""

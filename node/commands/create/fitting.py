@@ -13,6 +13,7 @@ from murmura.node.commands.create.choices import DEFAULT_RANK, Choices
 from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.drafting import draft_run
 from murmura.node.commands.create.findings import Dataset, Findings
+from murmura.node.commands.create.pretraining import lean_obstacle
 from murmura.node.errors import ConfigError
 from murmura.node.stored.forecast.memory import Memory, describe_need, forecasts, least_need
 from murmura.protocols.notes import Say, Topic
@@ -49,15 +50,19 @@ def fitted_draft(choices: Choices, found: Findings, model: Model, say: Say) -> D
         spec = model.spec_for(tried, found.data.context)
         return draft_run(tried, replace(found, model=spec), setup.layers)
 
+    obstacle = lean_obstacle(choices, found)
+    if obstacle and choices.expert_bits == 16:
+        raise ConfigError(obstacle, "omit --expert-bits")
     machines = choices.hardware(found.machine).memory
     fitter = Fitter(
         run_of=lambda setup: draft_of(setup).run(),
         machines=machines,
         pretrained=found.has_weights and not choices.has_remote_experts,
-        may_split=not choices.has_remote_experts
+        may_split=not (choices.has_remote_experts or choices.expert_bits == 16)
         and bool(modes_with(Feature.NEW, Feature.SPLIT_MODEL, choices.data_feature)),
         speeds=choices.unequal_speeds,
         skips_8_bits=bool(machines[0].gpu_bytes) and found.machine.has_bitsandbytes,
+        takes_lean_experts=not obstacle,
     )
     wanted = Setup.of(choices)
     is_open = choices.may_add_stages and not (choices.stages or choices.mode or choices.expect)
@@ -104,6 +109,7 @@ class Setup:
     rank: int = 0
     base_bits: Literal[4, 8, 16, 32] | None = None
     optimizer_bits: Literal[8, 32] | None = None
+    expert_bits: Literal[16, 32] | None = None
     stages: int = 0
     layers: tuple[int, ...] = ()
 
@@ -114,6 +120,7 @@ class Setup:
             rank=choices.rank,
             base_bits=choices.base_bits,
             optimizer_bits=choices.optimizer_bits,
+            expert_bits=choices.expert_bits,
             stages=choices.stages,
         )
 
@@ -123,6 +130,7 @@ class Setup:
             rank=self.rank,
             base_bits=self.base_bits,
             optimizer_bits=self.optimizer_bits,
+            expert_bits=self.expert_bits,
             stages=self.stages,
             mode="pipeline" if self.stages else choices.mode,
         )
@@ -138,6 +146,7 @@ class Setup:
             "--lora": self.rank,
             "--base-bits": self.base_bits,
             "--optimizer-bits": self.optimizer_bits,
+            "--expert-bits": self.expert_bits,
             "--stages": self.stages,
         }
         words = [f"{flag} {value}" for flag, value in values.items() if value]
@@ -154,6 +163,7 @@ class Fitter:
       pretrained: the model has weights, so that adapters are an option.
       speeds: of each stage's machine; empty if they are equal.
       skips_8_bits: on a GPU, 8-bit frozen weights are several times as slow as 4-bit ones.
+      takes_lean_experts: without stages, 16-bit experts are an option.
     """
 
     run_of: Callable[[Setup], RunSpec]
@@ -162,12 +172,14 @@ class Fitter:
     may_split: bool = True
     speeds: Sequence[float] = ()
     skips_8_bits: bool = False
+    takes_lean_experts: bool = False
 
     def choose(self, wanted: Setup, say: Say) -> Setup:
         """Return the best setup that fits and keeps the user's choices. Raises ConfigError."""
         chosen = self._first(self._cheaper(wanted))
         if chosen is None:
-            *_, smallest = self._cheaper(wanted)
+            *_, smallest = setups = list(self._cheaper(wanted))
+            smallest = next((each for each in setups if each.expert_bits == 16), smallest)
             raise ConfigError(self._shortfall(smallest), self._alternatives(wanted))
         if chosen.flags != wanted.flags:
             say(
@@ -203,7 +215,12 @@ class Fitter:
     def _cheaper(self, setup: Setup) -> Iterator[Setup]:
         """Yield the setup, then ever smaller ones that only fill in what it leaves open."""
         yield setup
+        if setup.expert_bits == 16:
+            return
+        may_be_lean = self.takes_lean_experts and not (setup.expert_bits or setup.stages)
         if not setup.rank:
+            if may_be_lean:  # unlike 8-bit moments, they keep Muon
+                yield replace(setup, expert_bits=16)
             yield replace(setup, optimizer_bits=setup.optimizer_bits or 8)
             if not (setup.is_open and self.pretrained):
                 return

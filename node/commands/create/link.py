@@ -72,6 +72,7 @@ def with_method(draft: Draft, choices: Choices, found: Findings, say: Say) -> Dr
     else:
         default = scaling_of(run, hardware, nodes).speedup
         why = "lion would not help" if method == "diloco" else f"{default:.1f}x with diloco"
+        why = "16-bit experts exclude lion" if run.has_lean_experts else why
         say(
             Topic.MEMBERS.detail(
                 f"Method: {method}; {nodes} {hardware.compute.name} would be"

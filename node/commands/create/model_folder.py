@@ -34,6 +34,7 @@ from murmura.swarm.huggingface.cutting import check_cut
 from murmura.swarm.huggingface.gguf import unpack_gguf
 from murmura.swarm.huggingface.hub import find_fetched, is_hub_name
 from murmura.swarm.huggingface.initial_adapters import check_initial
+from murmura.swarm.huggingface.lean import lean_problem
 from murmura.swarm.huggingface.loss import check_loss_in_pipeline, router_loss_weight
 from murmura.swarm.huggingface.mixture import configured_balance, mixture_of
 from murmura.swarm.huggingface.opening import describe, stage_outline
@@ -121,6 +122,10 @@ class ModelFolder:
 
     def attends_packed(self, length: int) -> bool:
         return can_pack(self._config, length, STAGED_TYPES)
+
+    @property
+    def takes_lean_experts(self) -> bool:
+        return self._mixture is not None and not lean_problem(outline(self._config))
 
     def with_source(self, draft: Draft, layers: tuple[int, ...], say: Say) -> Draft:
         """Add the keys by which the nodes of a split model fetch only their stages."""

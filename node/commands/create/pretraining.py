@@ -17,6 +17,22 @@ from murmura.swarm.planning.tables import Commented, Table, two_digits
 _BATCH_MIN: Final = 4
 
 
+def applies(choices: Choices, found: Findings) -> bool:
+    is_shared_text = found.data.is_plain_text and not choices.own_data
+    return is_shared_text and not found.has_weights and choices.teach != "facts"
+
+
+def lean_obstacle(choices: Choices, found: Findings) -> str:
+    """Say why the run cannot have 16-bit experts; empty if it can."""
+    if not found.takes_lean_experts:
+        return "this model has no experts that can be trained in 16 bits"
+    if not applies(choices, found):
+        return "16-bit experts are for training from scratch on plain text that all members share"
+    if choices.optimizer_bits == 8 or not traits_of(choices.run_mode).takes_lean_experts:
+        return "16-bit experts need Muon in collective mode"
+    return ""
+
+
 def design(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Design:
     work = _work(choices, found, model)
     optimizer = _optimizer(choices, model, work.batch * found.data.sequence_tokens)
@@ -64,13 +80,16 @@ def _optimizer(choices: Choices, model: HuggingFaceSpec, step_tokens: float) -> 
         "lr": choices.lr or two_digits(rates.lr),
         "embedding_scale": two_digits(rates.embedding_scale),
         "head_scale": two_digits(rates.head_scale),
-        **_expert_keys(model, step_tokens),
+        **_expert_keys(choices, model, step_tokens),
     }
 
 
-def _expert_keys(model: HuggingFaceSpec, step_tokens: float) -> Table:
+def _expert_keys(choices: Choices, model: HuggingFaceSpec, step_tokens: float) -> Table:
     if (mixture := model.mixture) is None:
         return {}
+    if choices.expert_bits == 16:
+        bits = Commented(16, "4 bytes of memory per parameter of an expert, instead of 12")
+        return {"experts": True, "expert_bits": bits}
     tokens = step_tokens * mixture.active / mixture.experts
     if not (scale := scaling_rules.expert_scale(model.width, tokens)):
         return {"experts": True}

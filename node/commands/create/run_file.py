@@ -139,5 +139,9 @@ def _survey(
         return found
     attends_packed = model.attends_packed(data.context)
     return replace(
-        found, model=model.spec, has_weights=model.has_weights, attends_packed=attends_packed
+        found,
+        model=model.spec,
+        has_weights=model.has_weights,
+        attends_packed=attends_packed,
+        takes_lean_experts=model.takes_lean_experts,
     )

@@ -13,8 +13,8 @@ from murmura.swarm.models import footprint
 _VALUE_BYTES: Final = 4
 _FURTHER_CHECKPOINTS: Final = 2
 """Besides the newest, a node retains earlier ones, and it writes before it deletes."""
-_OUTER_VECTORS: Final = 2
-"""A member with the whole model also checkpoints the shared weights and their momentum."""
+_ROUND_VECTORS: Final = 2
+"""The outer gradient, and the parameters with which a mean is tested."""
 _WEIGHT_COPIES: Final = 2
 """The best and the final model, or a pipeline's copies of the other stages."""
 
@@ -32,7 +32,9 @@ class DiskUse:
         trained = _VALUE_BYTES * footprint.trained_parameters(model, whole)
         hosted = (checkpoints_kept + _FURTHER_CHECKPOINTS) * checkpoint_bytes(run, model)
         if not (stages := info_of(run.mode).stages(run)):
-            hosted += (checkpoints_kept + 1) * _OUTER_VECTORS * trained
+            hosted += (checkpoints_kept + 1) * footprint.OUTER_VECTORS * trained
+        if outer := outer_file_bytes(run, model):  # with a copy that is sent or received
+            hosted += 2 * outer + _ROUND_VECTORS * trained
         if model.lora and model.base_bits < 16:  # quantized weights are cached
             hosted += footprint.frozen_bytes(model, whole)
         state = hosted // max(1, stages) + _WEIGHT_COPIES * trained
@@ -42,5 +44,10 @@ class DiskUse:
 
 def checkpoint_bytes(run: RunSpec, model: Transformer) -> int:
     """Return the size of all trained parameters with their optimizer state."""
-    vector = _VALUE_BYTES * footprint.trained_parameters(model, footprint.whole(model))
-    return vector + footprint.optimizer_bytes(model, run.optimizer)
+    optimizer = run.optimizer
+    return footprint.trained_bytes(model, optimizer) + footprint.optimizer_bytes(model, optimizer)
+
+
+def outer_file_bytes(run: RunSpec, model: Transformer) -> int:
+    """Return the size of the outer state if it is kept in files, as it is with 16-bit experts."""
+    return run.has_lean_experts * footprint.OUTER_VECTORS * _VALUE_BYTES * model.parameters

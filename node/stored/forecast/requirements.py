@@ -12,7 +12,7 @@ from pathlib import Path
 
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
-from murmura.node.stored.forecast.disk import checkpoint_bytes
+from murmura.node.stored.forecast.disk import checkpoint_bytes, outer_file_bytes
 from murmura.node.stored.forecast.memory import check_fits, forecasts
 from murmura.node.stored.run import model_store
 from murmura.protocols.run import RunSpec
@@ -29,6 +29,8 @@ class Storage:
     checkpoint_bytes: int
     download_bytes_max: int = 0
     """The host of a stage may also fetch those that it audits, and reads Hub files whole."""
+    working_bytes: int = 0
+    """State that is in files instead of memory."""
 
     @classmethod
     def of(cls, run: RunSpec, config: NodeConfig, folder: Path) -> Storage:
@@ -40,11 +42,13 @@ class Storage:
         state = 0
         if (model := run.model.transformer) and config.checkpoints:
             state = checkpoint_bytes(run, model)
-        return cls(missing and int(share * missing), int(share * state), missing or 0)
+        working = int(share * outer_file_bytes(run, model)) if model else 0
+        return cls(missing and int(share * missing), int(share * state), missing or 0, working)
 
     def disk_bytes(self, checkpoints_kept: int) -> int:
         """The least that a node needs: a new checkpoint is written before an old one is deleted."""
-        return (self.download_bytes or 0) + (checkpoints_kept + 1) * self.checkpoint_bytes
+        checkpoints = (checkpoints_kept + 1) * self.checkpoint_bytes
+        return (self.download_bytes or 0) + self.working_bytes + checkpoints
 
 
 def check_packages(run: RunSpec, config: NodeConfig) -> None:

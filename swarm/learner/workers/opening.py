@@ -36,7 +36,11 @@ def open_learner(
       wanted: the setting `device`. `all` leaves out GPUs that fail; listed devices must work.
       spare_bytes: host memory for the activations of all devices.
     """
-    first, *further = devices = find_devices(wanted)
+    devices = find_devices(wanted)
+    if run.has_lean_experts and len(devices) > 1:
+        log.warning("16-bit experts train on one device: start another node for each further GPU")
+        del devices[1:]
+    first, *further = devices
     log.info("computing on %s", ", ".join(map(describe_device, devices)))
     workers = None
     spare_bytes = spare_bytes and spare_bytes // len(devices)

@@ -178,6 +178,12 @@ from murmura.swarm.planning.tables import MEMBERS_MAX
     help="Bits per value of the optimizer state. Requires --model or --size. [default: 32, or 8 to fit]",
 )
 @click.option(
+    "--expert-bits",
+    type=click.Choice([16, 32]),
+    help="Bits per weight of the experts of a mixture that is trained from scratch. 16 takes a"
+    " third of their memory, and more disk. [default: 32, or 16 to fit]",
+)
+@click.option(
     "--gpu",
     type=CardName(),
     help="Plan for members with this card, e.g. T4, 3060 or 4090. [default: this machine's]",
