@@ -43,14 +43,15 @@ def mixture(*, width: int, layers: int, experts: int) -> Llama:
 
 def new_draft(folder: Path, model: Llama, choices: Choices) -> Draft:
     """Return what `murmura new` writes for a mixture on the documents in `folder`."""
-    config = model.config(context=CONTEXT, bos=None, eos=0)
+    context = choices.context or CONTEXT
+    config = model.config(context=context, bos=None, eos=0)
     (folder / "model" / "config.json").write_text(json.dumps(config))
     choices = replace(
         choices,
         name="mixture",
         model=str(folder / "model"),
         shards=False,
-        context=CONTEXT,
+        context=context,
         state_dir=str(folder / "state"),
         node=NodeConfig(device="cpu"),
     )

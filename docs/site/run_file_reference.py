@@ -35,7 +35,7 @@ def page() -> Iterator[str]:
 def exclusions() -> Iterator[str]:
     """Yield the matrix of a collective run's features, with a number for each reason."""
     reasons = list(dict.fromkeys(EXCLUSIONS.values()))
-    columns = ("recipe", "verified", "one_byte")
+    columns = ("recipe", "verified", "one_byte", "lean")
     same = [{"one_byte", "method"}, *({name} for name in columns)]
 
     def cell(one: str, other: str) -> str:

@@ -17,10 +17,10 @@ FEATURES: Final = {
     "overlap": "overlap",
     "codec": "a compressing codec",
     "mean": "an aggregate other than clip",
+    "lean": "16-bit experts",
     "own": "members' own data",
     "script": "a script",
     "unordered": "images or an older data kind",
-    "lean": "16-bit experts",
 }
 _WHOLE_MODEL: Final = "rounds of one_byte have a fixed length and need the whole, current model"
 _ONE_BASE: Final = "members recompute all steps of a round from one outer state"
@@ -48,6 +48,7 @@ EXCLUSIONS: Final = {
     ("lean", "method"): "only diloco keeps its state in files, and needs no local gradient",
     ("lean", "fragments"): "a fragment's outer state would be gathered in memory",
     ("lean", "own"): "FedProx and personal models need the experts in float32",
+    ("lean", "script"): "a script has its own optimizer",
 }
 """The reason for each pair. An error names the key of the first feature."""
 

@@ -132,10 +132,10 @@ class RunSpec(_Common):
                 "training.rehearsal", "needs a Hugging Face model and data from `murmura new`"
             )
         self._check_preferences()
-        if self.has_lean_experts:
-            self._check_lean_experts()
         if isinstance(self.table, ChecksRun):
             self.table.check_run(self)
+        if self.has_lean_experts:
+            self._check_lean_experts()
         if self.start is not None:
             self._check_start(self.start)
 

@@ -9,6 +9,7 @@ from murmura.node.commands.cli.entry import murmura as cli
 from testkit.swarm.data.corpus.runs import pairs, write_rows
 from testkit.swarm.export.gguf.exports import write_mixture
 from testkit.swarm.huggingface.families import write_family
+from testkit.swarm.huggingface.lean import write_untrained
 from testkit.swarm.huggingface.peft_adapters import write_adapters
 
 OPTIONS = {
@@ -60,4 +61,14 @@ def write_preference_run(mode, folder, owner_dir):
     path = folder / "run.toml"
     text = command(owner_dir, "new", data, *common, *OPTIONS[mode]).stdout
     path.write_text(text.replace("\n[pipeline]", "\n[pipeline]\npacked = true"))
+    return path, data
+
+
+def write_lean_run(mode, folder, owner_dir):
+    """Like `write_run`, for a new mixture with 16-bit experts."""
+    data, model = write_untrained(folder, num_hidden_layers=1)
+    common = ("--model", model, "--context", "16", "--batch", "4", "--tokens", "1k")
+    options = ("--mode", mode, "--expert-bits", "16", "--failover", "10")
+    path = folder / "run.toml"
+    path.write_text(command(owner_dir, "new", data, *common, *options).stdout)
     return path, data

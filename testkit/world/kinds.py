@@ -135,6 +135,14 @@ KINDS: Final = {
     ),
     "collective, shards, standby": replace(_SHARDED, has_far_members=True),
     "collective, shards, reserve": _SHARDED.with_keys({"collective.group_max": 2}),
+    "collective, 16-bit experts": Kind(
+        mode="collective",
+        options="--model base --expert-bits 16 --context 16 --tokens 8k --batch 8",
+        keys=_steps(112),
+        base={"num_hidden_layers": 1, "num_experts": 4, "initializer_range": 0.02},
+        is_pretrained=False,
+        layer_s=0.4,
+    ),
     **_whole_model_kinds("gossip"),
     "pipeline": _PIPELINE,
     "pipeline, replicas": replace(
@@ -187,7 +195,8 @@ class Run:
         kind = self.kind
         base = owner.files / f"{self.name}-base"
         if kind.base is not None:
-            write: Any = write_mixture if kind.mode == "moe" else partial(write_family, "smollm2")
+            is_mixture = kind.mode == "moe" or "num_experts" in kind.base
+            write: Any = write_mixture if is_mixture else partial(write_family, "smollm2")
             write(base, **kind.base)
             if not kind.is_pretrained:
                 (base / "model.safetensors").unlink()

@@ -15,10 +15,10 @@ from murmura.node.machine.control.local import stop_all
 from murmura.node.modes import MODES
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.divergence import HALTED
-from murmura.protocols.run.traits import Feature, modes_with
+from murmura.protocols.run.traits import Feature, modes_with, traits_of
 from testkit.contract.launcher import DEVICE_FAULT, DIVERGENCE, FULL_DISK, SLOW_DRAIN, SLOW_STEPS
 from testkit.contract.members import Member
-from testkit.contract.runs import write_preference_run, write_run
+from testkit.contract.runs import write_lean_run, write_preference_run, write_run
 from testkit.node.processes import daemons
 from testkit.node.short_runs import EXPORT_KEYS
 from testkit.patience import PATIENCE_S
@@ -37,6 +37,12 @@ def test_a_run_from_start_to_finish(mode, tmp_path_factory):
 @pytest.mark.parametrize("mode", modes_with(Feature.PREFERENCES, Feature.ADAPTERS))
 def test_preferences_on_existing_adapters(mode, tmp_path_factory):
     check_run(mode, tmp_path_factory.mktemp("c"), write_preference_run)
+
+
+@pytest.mark.guard
+@pytest.mark.parametrize("mode", [name for name in MODES if traits_of(name).takes_lean_experts])
+def test_a_mixture_with_16_bit_experts(mode, tmp_path_factory):
+    check_run(mode, tmp_path_factory.mktemp("c"), write_lean_run)
 
 
 def test_a_host_hands_its_experts_over_after_a_long_step(tmp_path_factory):

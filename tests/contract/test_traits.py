@@ -71,6 +71,19 @@ def test_a_feature_is_accepted_or_refused_with_the_declared_reason(mode, feature
         assert run_from_plain(plain).traits.has(feature)
 
 
+@pytest.mark.parametrize("mode", TABLES)
+def test_16_bit_experts_are_accepted_only_by_a_mode_that_declares_them(mode):
+    optimizer = {"kind": "muon", "experts": True, "expert_bits": 16}
+    plain = run_using(mode, Feature.HUGGING_FACE) | {"optimizer": optimizer}
+    if traits_of(mode).takes_lean_experts:
+        assert run_from_plain(plain | {"model": MIXTURE}).has_lean_experts
+    else:
+        with pytest.raises(
+            SchemaError, match=r"cannot (have 16-bit experts|use an optimizer other)"
+        ):
+            run_from_plain(plain)
+
+
 def test_a_refusal_names_only_the_modes_that_have_all_features_of_the_run():
     with pytest.raises(SchemaError, match=r"; mode gossip or collective can$"):
         run_from_plain(run_using("pipeline", Feature.OWN_DATA))

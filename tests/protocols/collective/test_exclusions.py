@@ -18,6 +18,12 @@ SETTINGS = {
     "overlap": {"collective": {"overlap_steps_max": 1}},
     "codec": {"collective": {"codec": "int8"}},
     "mean": {"collective": {"aggregate": "mean"}},
+    "lean": {
+        "optimizer": {"kind": "muon", "experts": True, "expert_bits": 16},
+        "model": {"kind": "huggingface", "sha256": HASH, "parameters": 1000}
+        | {"layers": 1, "width": 8, "vocabulary": 8}
+        | {"mixture": {"experts": 2, "active": 2, "parameters": 100}},
+    },
     "own": {"data": {"kind": "own"}},
     "script": {
         "data": {"kind": "script"},
@@ -31,6 +37,7 @@ REFUSED_BY_54DDFB1 = {
     "verified": {"one_byte", "method", "fragments", "overlap", "codec", "mean", "own", "script"},
     "one_byte": {"fragments", "overlap", "script"},
 }
+REFUSED_WITH_LEAN = {"verified", "one_byte", "method", "fragments", "own", "script"}
 
 
 def run_with(*features):
@@ -46,7 +53,8 @@ def run_with(*features):
 def test_a_pair_is_refused_with_its_reason_or_accepted(pair):
     one, other = pair
     reason = EXCLUSIONS.get((one, other)) or EXCLUSIONS.get((other, one))
-    assert bool(reason) == (other in REFUSED_BY_54DDFB1.get(one, ()))
+    is_refused_now = "lean" in pair and not REFUSED_WITH_LEAN.isdisjoint(pair)
+    assert bool(reason) == (is_refused_now or other in REFUSED_BY_54DDFB1.get(one, ()))
     if reason:
         with pytest.raises(SchemaError) as caught:
             run_with(one, other)

@@ -75,14 +75,31 @@ def test_with_a_scale_of_their_own_experts_use_adam(is_stacked):
     torch.testing.assert_close(hosted.flat, -0.05 * gradient.sign())
 
 
-def test_a_snapshot_resumes_exactly():
+@pytest.mark.parametrize("compact", [False, True])
+def test_a_snapshot_resumes_exactly(compact):
     first, second = HostedModule(model(), SPEC), HostedModule(model(), SPEC)
     first.apply(torch.randn_like(first.flat), rate=0.1)
-    second.load(first.snapshot())
+    second.load(first.snapshot(compact=compact))
     gradient = torch.randn_like(first.flat)
     for hosted in (first, second):
         hosted.apply(gradient.clone(), rate=0.1)
     assert torch.equal(first.flat, second.flat)
+
+
+def test_only_adams_parameters_have_a_second_moment_and_others_are_zeros_for_earlier_peers():
+    hosted = HostedModule(model(), SPEC)
+    hosted.apply(torch.randn_like(hosted.flat), rate=0.1)
+    state, compact = hosted.state(), hosted.state(compact=True)
+    unused = state.keys() - compact.keys()
+    assert unused == {"exp_avg_sq/up.weight", "exp_avg_sq/down.weight"}
+    assert state.keys() == hosted.snapshot().keys()
+    assert not any(state[name].any() for name in unused)
+    storages = {
+        t.untyped_storage().data_ptr(): t.untyped_storage().nbytes() for t in state.values()
+    }
+    assert sum(storages.values()) <= sum(tensor.nbytes for tensor in compact.values()) + 4
+    hosted.restart(hosted.flat)
+    assert not any(compact[name].any() for name in compact if name.startswith("exp_avg"))
 
 
 def test_wsd_warms_up_holds_and_decays_linearly():

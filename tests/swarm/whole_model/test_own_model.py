@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,8 @@ import trio
 
 from murmura.node.machine.host.config import load
 from murmura.node.stored.checkpoints.service import Checkpoints
+from murmura.protocols.run.optimizer import MuonSpec
+from murmura.swarm.gossip.start import check_start
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote
@@ -60,6 +63,28 @@ def test_the_newest_is_loaded_with_moments_and_averages(tmp_path: Path) -> None:
         assert all(torch.equal(t, again.snapshot()[1][n]) for n, t in before.snapshot()[1].items())
 
     trio.run(main)
+
+
+@pytest.mark.parametrize("compact", [False, True])
+def test_muon_resumes_with_or_without_the_unused_moments_of_earlier_releases(
+    tmp_path: Path, compact: bool
+) -> None:
+    run = replace(RUN, optimizer=MuonSpec(kind="muon"))
+    before, again = (Learner(run, TASK, TASK.batches(1, salt=b""), seed=4) for _ in range(2))
+    before.train_batch()
+    stored = before.hosted.snapshot(compact=compact)
+    assert (stored.keys() == before.state()[1].keys()) == compact
+
+    async def main() -> None:
+        part = replace(own(tmp_path).part(before, OwnNote()), snapshot=lambda: (1, stored))
+        await keeper(tmp_path).save(part, COMPUTE)
+        assert await own(tmp_path).resume(again, COMPUTE)
+        check_start(run, await keeper(tmp_path).scan())
+
+    trio.run(main)
+    for each in (before, again):
+        each.train_batch()
+    assert torch.equal(before.flat, again.flat)
 
 
 def test_one_from_the_future_and_a_torn_one_are_refused_and_the_one_before_is_loaded(
