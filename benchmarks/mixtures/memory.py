@@ -20,7 +20,7 @@ from murmura.swarm.learner.task import open_task
 _MODEL: Final = mixture(width=256, layers=4, experts=64)
 _WARM_UP: Final = mixture(width=32, layers=2, experts=4)
 """Training it first loads the libraries' code, which is not the model's memory."""
-_STEPS: Final = 3
+_STEPS: Final = 2
 
 
 def measure(folder: Path) -> dict[str, float]:

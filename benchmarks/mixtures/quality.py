@@ -20,8 +20,8 @@ from murmura.node.machine.control.local import LocalNode, stop_all
 
 _MODEL: Final = mixture(width=128, layers=4, experts=16)
 _BATCH: Final = 16
-_RATE: Final = 0.014
-"""The best for float32 on seed 0."""
+_RATE: Final = 0.028
+"""The best of 0.007, 0.014, 0.028 and 0.056 for float32, on seed 0."""
 _ROUNDS: Final = {
     "peers_to_start": 2,
     "local_steps": 8,

@@ -20,7 +20,8 @@ def page() -> Iterator[str]:
         _row("A run can", *(f"[{mode}](#{mode})" for mode in MODES)),
         "|---" * (1 + len(MODES)) + "|",
     ]
-    yield "\n".join([*header, *map(_feature_row, Feature)])
+    lean = ("Yes" if traits_of(mode).takes_lean_experts else "No" for mode in MODES)
+    yield "\n".join([*header, *map(_feature_row, Feature), _row("have 16-bit experts", *lean)])
     yield (
         "`murmura new` writes pipelines only of Hugging"
         " Face models. In `collective` mode, shards need a `recipe`, and some"

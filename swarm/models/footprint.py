@@ -40,6 +40,9 @@ _SAMPLE_BYTES: Final = 64
 _LEAN_BATCH_BYTES: Final = 8
 """Per element: a gathered momentum, its sum in float32, and that rounded again."""
 _MUON_BYTES: Final = 20
+_LEAN_BLOCK_BYTES: Final = 16
+_BLOCK_ELEMENTS_MAX: Final = 1 << 22
+"""A round converts the weights to float32 and back in blocks."""
 _DRAWN_BYTES: Final = 16
 """`fill_uniform` takes 24 bytes per element, and the larger stack is two thirds of a layer."""
 _LAYER_VECTORS: Final = 16
@@ -130,7 +133,8 @@ def lean_working_bytes(model: Transformer) -> int:
     matrix = layer // model.mixture.experts
     batch = min(layer, max(matrix, LEAN_BATCH_ELEMENTS))
     trunk = model.parameters - model.mixture.parameters
-    return 2 * trunk + max(_LEAN_BATCH_BYTES * batch, _MUON_BYTES * matrix)
+    blocks = _LEAN_BLOCK_BYTES * min(model.parameters, _BLOCK_ELEMENTS_MAX)
+    return 2 * trunk + max(_LEAN_BATCH_BYTES * batch, _MUON_BYTES * matrix, blocks)
 
 
 def lean_loading_bytes(model: Transformer) -> int:

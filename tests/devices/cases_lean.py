@@ -1,5 +1,7 @@
 """A mixture with 16-bit experts."""
 
+import gc
+
 import pytest
 import torch
 
@@ -55,28 +57,30 @@ def test_a_step_waits_no_more_often_with_more_experts(card, tmp_path):
     assert waits(32) == waits(4) > 0
 
 
-def test_it_trains_within_its_forecast_where_float32_does_not_fit(card, tmp_path):
+def test_a_step_takes_half_the_memory_of_float32_and_a_round_stays_in_the_forecast(card, tmp_path):
     card.require_simulation()
     card.capability = 8, 0
     run = lean_run(tmp_path, num_experts=16, moe_intermediate_size=128, num_hidden_layers=8)
+
+    def peaks(run):
+        before = card.peak = card.used
+        replica = Replica(learner_of(run, device=NAME, speedups=FAST), run.table)
+        assert replica.train(0).finite
+        of_step = card.peak - before
+        replica.apply(0, replica.propose(0), History(1), overlapped=True, last=False)
+        return of_step, card.peak - before
+
     (part,) = forecasts(run)
-    needed = part.device_bytes + part.activation_bytes_max
-    before = card.used
-    replica = Replica(learner_of(run, device=NAME, speedups=FAST), run.table)
-    card.peak = card.used
-    assert replica.train(0).finite
-    replica.apply(0, replica.propose(0), History(1), overlapped=True, last=False)
-    assert card.peak - before <= needed
-    del replica
-    card.capacity = before + needed
-    with pytest.raises(torch.OutOfMemoryError):
-        learner_of(with_optimizer(run, expert_bits=32), device=NAME).hosted.gradient()
+    of_step, of_round = peaks(run)
+    assert of_round <= part.device_bytes + part.activation_bytes_max
+    gc.collect()
+    assert of_step < peaks(with_optimizer(run, expert_bits=32))[0] / 2
 
 
 def test_of_all_cards_it_takes_one(card, tmp_path, caplog):
     card.require_simulation()
-    card.count = 2
     run = lean_run(tmp_path)
+    card.count = 2
     task = open_task(run)
     learner = open_learner(run, task, task.batches(0, salt=b""), "all", seed=0, spare_bytes=None)
     assert (learner.workers, str(learner.flat.device)) == (None, NAME)
