@@ -69,7 +69,8 @@ def _export(folder: Path, draft: Draft, bits: int) -> Path:
         founder = stack.enter_context(LocalNode(folder / "a", "--run", str(run_file), *_FLAGS))
         founder.wait_ready()
         invite = founder.ask("invite")["invite"]
-        guest = stack.enter_context(LocalNode(folder / "b", "--join", invite, *_FLAGS))
+        files = "--data", str(folder / "text"), "--model", str(folder / "model")
+        guest = stack.enter_context(LocalNode(folder / "b", "--join", invite, *files, *_FLAGS))
         guest.wait_ready()
         for node in (founder, guest):
             status = node.wait_until(lambda status: _section(status).get("finished"), _TIMEOUT_S)
