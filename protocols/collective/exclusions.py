@@ -17,6 +17,7 @@ FEATURES: Final = {
     "overlap": "overlap",
     "codec": "a compressing codec",
     "mean": "an aggregate other than clip",
+    "lean": "16-bit experts",
     "own": "members' own data",
     "script": "a script",
     "unordered": "images or an older data kind",
@@ -42,6 +43,12 @@ EXCLUSIONS: Final = {
     ("method", "verified"): _EXACT,
     ("codec", "verified"): _EXACT,
     ("mean", "verified"): 'only `aggregate = "clip"` bounds a false update until it is detected',
+    ("lean", "verified"): "members cannot recompute the rounding of another machine",
+    ("lean", "one_byte"): "rounding would erase the perturbations",
+    ("lean", "method"): "only diloco keeps its state in files, and needs no local gradient",
+    ("lean", "fragments"): "a fragment's outer state would be gathered in memory",
+    ("lean", "own"): "FedProx and personal models need the experts in float32",
+    ("lean", "script"): "a script has its own optimizer",
 }
 """The reason for each pair. An error names the key of the first feature."""
 

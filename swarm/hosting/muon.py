@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import torch
@@ -22,7 +22,7 @@ _POLYNOMIALS: Final = (
 )
 """Each is the minimax odd quintic for the range that the previous one leaves (the method of
 arXiv:2505.16932). Together they map [0.01, 1] to [0.72, 1.28] in three iterations instead of five."""
-_STACK_ELEMENTS: Final = 1 << 20
+STACK_ELEMENTS: Final = 1 << 20
 """Small matrices of one shape are processed together, up to this size."""
 
 
@@ -42,6 +42,11 @@ def orthogonalize(matrices: Tensor) -> Tensor:
     return x
 
 
+def update_scale(shape: Sequence[int]) -> float:
+    """Return the multiple of the rate for a matrix (rows, columns)."""
+    return math.sqrt(max(1.0, shape[0] / shape[1]))
+
+
 class FlatMuon:
     """Matrix products round differently between machines, so replicas do not stay bit-identical."""
 
@@ -49,7 +54,6 @@ class FlatMuon:
         self._spec = spec
         self._parameters = parameters
         self._exp_avg = zeros_like(parameters)
-        self._exp_avg_sq = zeros_like(parameters)
         self._adam: dict[float, list[Piece]] = defaultdict(list)
         """By their multiple of the rate."""
         embeddings = embedding_names(module)
@@ -66,13 +70,17 @@ class FlatMuon:
                 self._adam[spec.head_scale].append(piece)
             else:
                 by_shape[tuple(sorted(piece.shape))].append(piece)
+        shapes = {piece.name: piece.shape for pieces in self._adam.values() for piece in pieces}
+        of_adam = FlatLayout(shapes)
+        self.second_moments = of_adam.views(zeros_like(parameters[: of_adam.elements]))
+        """By name, for the parameters that use Adam. Muon has none."""
         self._stacks: list[list[Piece]] = []
         for shape, pieces in by_shape.items():
-            count = max(1, _STACK_ELEMENTS // math.prod(shape))
+            count = max(1, STACK_ELEMENTS // math.prod(shape))
             self._stacks += [pieces[at : at + count] for at in range(0, len(pieces), count)]
 
     def vectors(self) -> Mapping[str, Tensor]:
-        return {"exp_avg": self._exp_avg, "exp_avg_sq": self._exp_avg_sq}
+        return {"exp_avg": self._exp_avg}
 
     def scalars(self) -> Mapping[str, Tensor]:
         return {}
@@ -90,25 +98,24 @@ class FlatMuon:
             )
             updates = orthogonalize(nesterov)
             for piece, update in zip(stack, updates, strict=True):
-                scale = math.sqrt(max(1.0, piece.shape[0] / piece.shape[1]))
                 weights = _wide(self._parameters, piece).mul_(1.0 - rate * spec.weight_decay)
-                weights.sub_(update, alpha=rate * scale)
+                weights.sub_(update, alpha=rate * update_scale(piece.shape))
         for scale, pieces in self._adam.items():
             advance()
             self._apply_adam(gradient, pieces, rate * scale, step)
 
     def _apply_adam(self, gradient: Tensor, pieces: list[Piece], rate: float, step: int) -> None:
         """One pass over the memory. `torch.optim` has the same kernel, but imports the compiler."""
-        parameters, gradients, exp_avgs, exp_avg_sqs = (
+        parameters, gradients, exp_avgs = (
             [vector[piece.start : piece.end] for piece in pieces]
-            for vector in (self._parameters, gradient, self._exp_avg, self._exp_avg_sq)
+            for vector in (self._parameters, gradient, self._exp_avg)
         )
         count = torch.full((), step + 1, dtype=torch.float32, device=gradient.device)
         torch._fused_adamw_(
             parameters,
             gradients,
             exp_avgs,
-            exp_avg_sqs,
+            [self.second_moments[piece.name].view(-1) for piece in pieces],
             [],
             [count] * len(pieces),
             lr=rate,
