@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import multiprocessing
+import os
 import re
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Final, Literal
+from unittest.mock import patch
 
 import torch
 
@@ -21,12 +23,17 @@ _MODEL: Final = mixture(width=256, layers=4, experts=64)
 _WARM_UP: Final = mixture(width=32, layers=2, experts=4)
 """Training it first loads the libraries' code, which is not the model's memory."""
 _STEPS: Final = 2
+_ALLOCATOR: Final = {"MALLOC_MMAP_THRESHOLD_": "65536"}
+"""Freed tensors then leave resident memory at once. Otherwise glibc keeps tens of megabytes."""
 
 
 def measure(folder: Path) -> dict[str, float]:
     """Return the whole peak, with trunk and activations, divided by the experts' parameters."""
     context = multiprocessing.get_context("spawn")
-    with ProcessPoolExecutor(1, context, max_tasks_per_child=1) as pool:
+    with (
+        patch.dict(os.environ, _ALLOCATOR),
+        ProcessPoolExecutor(1, context, max_tasks_per_child=1) as pool,
+    ):
         return {
             "bytes_per_expert_parameter": pool.submit(_peak, folder, 16).result(),
             "float32_bytes_per_expert_parameter": pool.submit(_peak, folder, 32).result(),

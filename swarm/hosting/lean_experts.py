@@ -6,7 +6,6 @@ there is no Nesterov term and no clipping, and a failed pass costs the momentum,
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -24,6 +23,8 @@ from murmura.swarm.hosting.rounding import Rounding
 
 _MOMENTA: Final = "murmura_momenta"
 """The attribute of a module with such weights. It maps their names to their `Momentum`."""
+_CPU_STACK_ELEMENTS: Final = 1 << 18
+"""A CPU has no launches to save, so its temporaries can be smaller."""
 _WEIGHT_MAX: Final = 1e30
 _UPDATE_MAX: Final = 2.0
 """Bounds the elements of an orthogonalized matrix."""
@@ -94,7 +95,8 @@ class LeanExperts:
         for name, stack in self.weights.items():
             momentum = self.momenta[name]
             _, rows, columns = stack.shape
-            count = max(1, STACK_ELEMENTS // math.prod(stack.shape[1:]))
+            at_once = _CPU_STACK_ELEMENTS if stack.is_cpu else STACK_ELEMENTS
+            count = max(1, at_once // (rows * columns))
             for start in range(0, len(stack), count):
                 weights = stack[start : start + count]
                 matrices = momentum.values[start : start + count].float()
