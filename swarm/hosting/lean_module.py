@@ -30,6 +30,7 @@ class LeanModule:
     def __init__(self, trunk: HostedModule, spec: MuonSpec) -> None:
         self._trunk = trunk
         self.module = trunk.module
+        self.device = trunk.device
         self.experts = LeanExperts(trunk.module, spec)
         self._tensors = trunk.layout.views(trunk.flat) | self.experts.weights
         self.layout = FlatLayout({name: tuple(t.shape) for name, t in self._tensors.items()})

@@ -85,7 +85,7 @@ class ExpertBatches:
         self.experts = torch.zeros_like(padding).index_copy_(0, places, rows.experts)
 
     def __iter__(self) -> Iterator[tuple[Batch, Tensor]]:
-        """Yield each batch with the numbers of its experts, which are on the device."""
+        """Yield each batch with the indices of its experts, which are on the device."""
         return ((batch, self._used[batch.experts]) for batch in self._batches)
 
     def product(self, rows: Tensor, stack: Tensor) -> Tensor:
