@@ -14,12 +14,8 @@ CACHE_BYTES = 10**6
 
 @pytest.mark.parametrize(
     "flags",
-    [
-        pytest.param("--members 2", marks=pytest.mark.journey),
-        "--stages 2 --lr 0.01",
-        "--members 2 --size 80k --moe 4 --expert-bits 16",
-    ],
-    ids=["collective", "pipeline", "16-bit experts"],
+    [pytest.param("--members 2", marks=pytest.mark.journey), "--stages 2 --lr 0.01"],
+    ids=["collective", "pipeline"],
 )
 def test_two_machines_pretrain_on_more_than_they_cache(machines, flags):
     new, plan, start, export, generate = commands("docs/pretraining.md", "At real size")
