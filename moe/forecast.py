@@ -41,7 +41,7 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     spec = run.settings(MoeSpec)
     activations = Activations.of(model, whole(model))
     tokens = run.training.batch * run.sample_tokens_max
-    trunk = _state(run, "the trunk, where it trains", trunk_parameters(model, spec), _TRUNK_VECTORS)
+    trunk = _state(run, "a trainer's trunk", trunk_parameters(model, spec), _TRUNK_VECTORS)
     trunk = with_references(trunk, spec.averaging(), trunk.parameters)
     name = f"each of {expert_count(run)} experts"
     expert = _state(run, name, expert_parameters(model, spec), _EXPERT_VECTORS)

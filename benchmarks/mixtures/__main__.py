@@ -1,7 +1,7 @@
-"""Measure mixtures with 16-bit experts on a CPU.
+"""Measure mixtures with 16-bit experts, and remote experts with 4-bit rows, on a CPU.
 
-`memory` takes steps on 50M parameters, `quality` trains 3.5M on two daemons, and `largest` only
-plans for a GPU.
+`memory` takes steps on 50M parameters, `quality` trains 3.5M on two daemons, `largest` only plans for
+a GPU, and `rows` trains in `moe` mode with two seeds of its own.
 """
 
 from __future__ import annotations
@@ -16,12 +16,17 @@ import click
 import torch
 
 from benchmarks.bounds import measured_outside, report_and_exit
-from benchmarks.mixtures import largest, memory, quality
+from benchmarks.mixtures import largest, memory, quality, rows
 from benchmarks.mixtures.inputs import write_text
 
 AT_LEAST: Final = {"largest_mixture_billions": 3.0}
-AT_MOST: Final = {"bytes_per_expert_parameter": 5.0, "lean_loss_ratio": 1.015}
-_PARTS: Final = ("memory", "largest", "quality")
+AT_MOST: Final = {
+    "bytes_per_expert_parameter": 5.0,
+    "lean_loss_ratio": 1.015,
+    "moe_bytes_ratio": 0.6,
+    "moe_loss_ratio": 1.02,
+}
+_PARTS: Final = ("memory", "largest", "quality", "rows")
 
 
 @click.command(help=__doc__)
@@ -53,6 +58,8 @@ def main(
             found |= largest.measure(folder)
         if "quality" in parts:
             found |= quality.measure(folder, held_out, seed=seed, steps=steps)
+        if "rows" in parts:
+            found |= rows.measure(data)
     report_and_exit(found, measured_outside(found, AT_LEAST, AT_MOST), started_s)
 
 

@@ -110,8 +110,9 @@ def _long_job_warning(run: RunSpec, hardware: Hardware, nodes: int, *, is_cpu: b
         f"this is a long job, of about {_duration(run, hardware, nodes)}. To shorten it, use"
         f" {one_pass}`murmura new PATH --hours N` or a smaller model"
     )
-    if is_cpu:
-        gpus = replace(hardware, compute=FlopRate.of_gpu())
+    gpus = replace(hardware, compute=FlopRate.of_gpu())
+    gain = whole_job_seconds(run, hardware, nodes) / whole_job_seconds(run, gpus, nodes)
+    if is_cpu and gain >= _HELPFUL_GAIN:  # otherwise the link is the limit
         text += f". With a recent GPU it would take about {_duration(run, gpus, nodes)}"
     return Topic.TIME.warning(text)
 

@@ -72,7 +72,7 @@ def caveats(run: RunSpec) -> Iterator[str]:
     if loses_experts(run):
         yield "The other modes would train the byte model without experts."
     elif run.mode != "moe" and _is_mixture(run):
-        yield "Mode moe takes only models of type qwen3_moe."
+        yield "Mode moe is possible only if the model's type is qwen3_moe."
 
 
 def _for_stages(model: HuggingFaceSpec, table: dict[str, Any]) -> dict[str, Any]:
