@@ -31,7 +31,8 @@ def describe_run(run: RunSpec, model: str = "") -> str:
     size = f"{millions / 1e3:.1f}B" if millions >= 1e3 else f"{millions:.{2 * (millions < 10)}f}M"
     name = shown(model) or f"a model with {size} parameters"
     if run.model.lora is None:
-        return f"all weights of {name}, for {steps}"
+        experts = ", with 16-bit experts" if run.has_lean_experts else ""
+        return f"all weights of {name}{experts}, for {steps}"
     bits = run.model.require(HuggingFaceSpec).base_bits
     precision = f" in {bits} bits" if bits < 16 else ""
     if run.model.adapters and model:

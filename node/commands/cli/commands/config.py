@@ -110,7 +110,13 @@ def check(*, run_file: str | None, as_json: bool, node: ChosenNode) -> None:
         known = known_here(loaded.config, loaded.paths)
         spec = read_run_file(Path(chosen).expanduser(), known=known)
         check_node_options(spec, options_of(loaded.config))
-        check_fits(spec, loaded.config)
+        try:
+            check_fits(spec, loaded.config)
+        except ConfigError as error:
+            elsewhere = (
+                "to plan for other machines, use `murmura plan FILE --gpu NAME --memory SIZE`"
+            )
+            raise ConfigError(error.reason, f"{error.hint}; {elsewhere}") from error
         with with_outline(spec) as local:
             check_data(local, data_place(replace(loaded.config, run=str(chosen))))
         report |= {"run_name": spec.name, "run_id": str(spec.run_id), "mode": spec.mode}
