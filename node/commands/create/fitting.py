@@ -52,7 +52,7 @@ def fitted_draft(choices: Choices, found: Findings, model: Model, say: Say) -> D
 
     obstacle = lean_obstacle(choices, found)
     if obstacle and choices.expert_bits == 16:
-        raise ConfigError(obstacle, "omit --expert-bits")
+        raise ConfigError(f"`murmura new PATH --expert-bits 16` is impossible: {obstacle}")
     machines = choices.hardware(found.machine).memory
     fitter = Fitter(
         run_of=lambda setup: draft_of(setup).run(),

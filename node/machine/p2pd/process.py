@@ -220,7 +220,7 @@ def _arguments(options: P2pdOptions) -> list[str]:
         "relay": options.relay,
         "relayService": options.relay_service,
         "autoRelay": bool(options.trusted_relays),
-        # Every release prefers Noise. Go's TLS stack would only add to what strangers can reach.
+        # Every release prefers Noise. Go's TLS stack would only add to what non-members can reach.
         "tls": False,
         "autonat": options.autonat,
         "natPortMap": options.nat_port_map,
