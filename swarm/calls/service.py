@@ -240,14 +240,14 @@ class Service:
         except RemoteProtocolError as error:
             self._guard.fault(incoming.peer, error)
             return ErrorReply(code="bad-request", reason=error.reason[:500])
-        except ClosedError:
-            return ErrorReply(
-                code="busy", reason="this node has stopped computing", retry_after_s=1.0
-            )
         except trio.TooSlowError:
             log.error("request took too long: peer=%s service=%s", incoming.peer, self._name)
             return ErrorReply(code="failed", reason="this node took too long")
         except Exception as error:
+            if _is_closed(error):
+                return ErrorReply(
+                    code="busy", reason="this node has stopped computing", retry_after_s=1.0
+                )
             if is_device_fault(error):  # no bug: the node's GPU watch recovers from it
                 log.error("the GPU failed in a request: service=%s reason=%s", self._name, error)
             else:
@@ -282,3 +282,10 @@ class Service:
             except StreamClosedError:
                 log.debug("peer disconnected before the reply: peer=%s", channel.peer)
         await channel.aclose()
+
+
+def _is_closed(error: Exception) -> bool:
+    """A handler with a nursery raises the end of computing as a group."""
+    if isinstance(error, ExceptionGroup):
+        return all(map(_is_closed, error.exceptions))
+    return isinstance(error, ClosedError)

@@ -15,6 +15,7 @@ from murmura.protocols.ports import PeerUnreachableError, StreamClosedError
 from murmura.protocols.replies import Hello
 from murmura.swarm.calls import Answer, CallError, CallTimeoutError, Incoming, Rates, Refusal
 from murmura.swarm.calls.channel import allocate, recycle
+from murmura.swarm.hosting.errors import ClosedError
 from testkit.fakes.host import MemoryStream
 from testkit.fakes.signer import SeededSigner
 from testkit.swarm.calling import SERVICE, echo, run, tensor, two_nodes
@@ -183,6 +184,30 @@ def test_a_gpu_fault_fails_the_call_and_only_a_bug_logs_a_traceback(caplog, kind
     run(main)
     assert "launch failure" in caplog.text
     assert ("Traceback" in caplog.text) == is_bug
+
+
+@pytest.mark.parametrize(
+    ("error", "code"),
+    [
+        (ClosedError(), "busy"),
+        (ExceptionGroup("nursery", [ClosedError(), ClosedError()]), "busy"),
+        (ExceptionGroup("nursery", [ClosedError(), ZeroDivisionError()]), "failed"),
+    ],
+    ids=["plain", "in a nursery", "beside a bug"],
+)
+def test_the_end_of_computing_during_a_request_is_no_bug(caplog, error, code) -> None:
+    async def answer(incoming: Incoming) -> Answer:
+        raise error
+
+    async def main() -> None:
+        async with two_nodes() as pair:
+            await pair.serve(answer)
+            with pytest.raises(CallError) as caught:
+                await pair.call()
+            assert caught.value.code == code
+
+    run(main)
+    assert ("Traceback" in caplog.text) == (code == "failed")
 
 
 def test_an_answer_that_takes_too_long_is_given_up() -> None:
