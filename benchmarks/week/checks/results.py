@@ -83,8 +83,11 @@ class Results:
     async def agree(self) -> bool:
         """Return whether all members export one final model. It is then fixed."""
         members = self._group.members
+        exported = revision_of(run_of(members[0]))
         first, *others = [await self.export(node) for node in members]
         if (run := run_of(members[0])) is None or any(each != first for each in others):
+            return False
+        if revision_of(run) != exported:  # the team's next run has started meanwhile
             return False
         if run.mode == "routed":  # its authors may withdraw or correct their experts
             return True
