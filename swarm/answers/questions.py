@@ -56,6 +56,10 @@ class Question:
         return len(self.answer)
 
     @property
+    def is_long(self) -> bool:
+        return self.tokens_max > _TOKENS_MIN
+
+    @property
     def row(self) -> list[int]:
         """The conversation, in which only this answer is learned."""
         return [*(~token for token in self.prompt), *self.answer]

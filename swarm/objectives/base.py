@@ -73,6 +73,8 @@ class Scoring:
     corpus: Corpus
     tokenizer: Tokenizer
     untuned: Subject | None
+    training_s: float
+    """Whatever a verdict does not require gets a share of this time."""
 
 
 class ObjectiveKind(ABC):

@@ -32,8 +32,6 @@ Result = TypeVar("Result")
 class Exam(Scoring):
     run: RunSpec
     context: int
-    training_s: float
-    """Rows beyond the required ones get a share of this time."""
 
     def score(self, model: Subject, step: int) -> Answers | None:
         began_s = time.monotonic()

@@ -21,6 +21,7 @@ from murmura.swarm.objectives.base import (
     TrainingRows,
     WholeLoss,
 )
+from murmura.swarm.planning.watching import long_answer_seconds
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -64,6 +65,7 @@ class NextTokenKind(ObjectiveKind):
             are_facts=self.run.teaches_facts,
             step=step,
             deadline_s=deadline_s,
+            long_answers_s=long_answer_seconds(on.training_s),
         )
 
     def compare(

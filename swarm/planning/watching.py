@@ -20,6 +20,8 @@ OWN_ROWS_SHARE: Final = 0.03
 SCORE_PART_S_MAX: Final = 120.0
 """For each of those two parts."""
 
+_LONG_ANSWERS_SHARE: Final = 0.25
+_LONG_ANSWERS_S_MIN: Final = 60.0
 _FREE_FLOPS: Final = 5e10
 """About a second of one core, which is little beside the start of any run."""
 
@@ -35,6 +37,11 @@ class Evaluations:
 def score_share(run: RunSpec) -> float:
     """A run without a validation loss is judged by its score, which gets that share as well."""
     return SCORE_SHARE if run.validates else SCORE_SHARE + VALIDATION_SHARE
+
+
+def long_answer_seconds(training_s: float) -> float:
+    """Return how long the score may generate a skill's long answers, instead of only reading them."""
+    return max(_LONG_ANSWERS_S_MIN, _LONG_ANSWERS_SHARE * training_s)
 
 
 def repeated_evaluations(members: int, *, staged: bool) -> int:

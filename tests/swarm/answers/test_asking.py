@@ -25,6 +25,7 @@ from murmura.swarm.huggingface.text_model import writer_of
 from murmura.swarm.inference.replies import with_markers
 from murmura.swarm.kinds.opening import open_text
 from murmura.swarm.learner.reading import read_together
+from murmura.swarm.planning.watching import long_answer_seconds
 from murmura.swarm.staged_inference.asking import ask_stages
 from murmura.swarm.tokenizers.loading import load_tokenizer
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
@@ -152,14 +153,27 @@ def score(tmp_path, monkeypatch):
     clock = [0.0]
     monkeypatch.setattr(sampled, "time", SimpleNamespace(monotonic=lambda: clock[0]))
 
-    def subject(reading, reply):
+    def subject(reading, reply, row_s):
+        def read(rows):
+            clock[0] += row_s * len(rows)
+            return [reading] * len(rows)
+
         def ask(questions, deadline_s):
             clock[0] = min(clock[0] + len(questions), deadline_s)
             return None if clock[0] >= deadline_s else list(map(reply, questions))
 
-        return Subject(lambda rows: [reading] * len(rows), ask, 20)
+        return Subject(read, ask, 20)
 
-    def run(answer, deadline_s=0.0, *, held_out=30, are_facts=False, exact=(False, True)):
+    def run(
+        answer,
+        deadline_s=0.0,
+        *,
+        held_out=30,
+        are_facts=False,
+        exact=(False, True),
+        row_s=0.0,
+        training_s=0.0,
+    ):
         rows = [{"question": f"{n}?", "answer": answer(n)} for n in range(80)]
         corpus, model = opened(tmp_path, rows)
         answers = sampled.sampled_answers(
@@ -168,11 +182,12 @@ def score(tmp_path, monkeypatch):
             ),
             model.tokenizer,
             model.chat,
-            before=subject(Reading(9.0, exact[0]), lambda question: "999"),
-            after=subject(Reading(3.0, exact[1]), lambda question: question.expected),
+            before=subject(Reading(9.0, exact[0]), lambda question: "999", row_s),
+            after=subject(Reading(3.0, exact[1]), lambda question: question.expected, row_s),
             are_facts=are_facts,
             step=7,
             deadline_s=deadline_s,
+            long_answers_s=long_answer_seconds(training_s),
         )
         return answers, clock[0]
 
@@ -220,6 +235,30 @@ def test_only_answers_that_need_it_are_generated(score, answer, exact, kind, rig
     assert (found.kind, counts(found), seconds) == (kind, (0, right, 20), generated)
     assert found.loss.before == pytest.approx(3 * found.loss.after)
     assert ("loss on 20 held-out rows" in answers_text(answers)) == (kind == "free-form")
+
+
+def worked_answer(number):
+    return f"{'It is as far as that. ' * 4}\n#### {number}"
+
+
+@pytest.mark.parametrize(
+    ("answer", "options", "kind"),
+    [
+        (worked_answer, {"row_s": 2, "training_s": 250}, "free-form"),
+        (worked_answer, {"row_s": 2, "training_s": 36_000}, "checkable"),
+        (worked_answer, {"row_s": 0.04, "training_s": 20}, "checkable"),
+        (worked_answer, {"row_s": 2, "training_s": 250, "are_facts": True}, "checkable"),
+        (str, {"row_s": 2, "training_s": 250}, "checkable"),
+    ],
+    ids=["short job on a CPU", "long job", "GPU", "facts", "short answers"],
+)
+def test_long_answers_are_only_read_if_generating_would_prolong_the_job(
+    score, answer, options, kind
+):
+    answers, _ = score(answer, exact=(False, False), **options)
+    found = answers.held_out
+    assert (found.kind, found.asked, found.right) == (kind, 20, 20 if kind == "checkable" else 0)
+    assert found.loss.before == pytest.approx(3 * found.loss.after)
 
 
 def test_twenty_pairs_are_compared_whatever_the_time():
