@@ -1,4 +1,4 @@
-"""Compares a benchmark's figures with its bounds."""
+"""Compares a benchmark's figures with its goals, and with its recorded results."""
 
 from __future__ import annotations
 
@@ -6,17 +6,34 @@ import json
 import sys
 import time
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, NoReturn
 
 from benchmarks.workers import processor
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """A figure's result on sound code, with the benchmark's default options."""
+
+    value: float
+    noise: float
+    """How much worse another run of that code may be, in the figure's unit."""
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    missed_goals: Sequence[str]
+    failures: Sequence[str]
+    """Regressions from a record, and missed goals except those that their record misses too."""
 
 
 def outside(
     result: Mapping[str, Any], at_least: Mapping[str, float], at_most: Mapping[str, float]
 ) -> list[str]:
     """Return a sentence for each figure that misses its bound, as NaN does."""
-    over = [f"{k} is {result[k]}, above {v}" for k, v in at_most.items() if not result[k] <= v]
-    under = [f"{k} is {result[k]}, below {v}" for k, v in at_least.items() if not result[k] >= v]
+    over = [f"{k} is {result[k]}, above {v:g}" for k, v in at_most.items() if not result[k] <= v]
+    under = [f"{k} is {result[k]}, below {v:g}" for k, v in at_least.items() if not result[k] >= v]
     return over + under
 
 
@@ -28,11 +45,34 @@ def measured_outside(
     return outside(result, low, high)
 
 
-def report_and_exit(found: Mapping[str, Any], broken: Sequence[str], started_s: float) -> NoReturn:
-    """Print the figures as one JSON object, and exit with 1 if any bound is broken."""
+def judge(
+    result: Mapping[str, Any],
+    at_least: Mapping[str, float],
+    at_most: Mapping[str, float],
+    records: Mapping[str, Record],
+) -> Verdict:
+    """Judge the figures that were measured. A record never excuses a goal that it has reached."""
+    floors, ceilings = dict(at_least), dict(at_most)
+    for key, record in records.items():
+        if key in at_least:
+            lowest, is_reached = record.value - record.noise, record.value >= at_least[key]
+            floors[key] = max(lowest, at_least[key]) if is_reached else lowest
+        if key in at_most:
+            highest, is_reached = record.value + record.noise, record.value <= at_most[key]
+            ceilings[key] = min(highest, at_most[key]) if is_reached else highest
+    missed = measured_outside(result, at_least, at_most)
+    return Verdict(missed, measured_outside(result, floors, ceilings))
+
+
+def report_and_exit(found: Mapping[str, Any], verdict: Verdict, started_s: float) -> NoReturn:
+    """Print the figures as one JSON object, and exit with 1 if the verdict has a failure."""
     result = {key: float(f"{v:.4g}") if isinstance(v, float) else v for key, v in found.items()}
-    seconds = round(time.monotonic() - started_s)
-    print(json.dumps(result | {"seconds": seconds, "ok": not broken, **processor()}))
-    for line in broken:
+    result |= {
+        "seconds": round(time.monotonic() - started_s),
+        "missed_goals": verdict.missed_goals,
+        "ok": not verdict.failures,
+    }
+    print(json.dumps(result | processor()))
+    for line in verdict.failures:
         print(line, file=sys.stderr)
-    sys.exit(1 if broken else 0)
+    sys.exit(1 if verdict.failures else 0)

@@ -1,7 +1,7 @@
 """Count the kernel launches, waits and bytes of Murmura's jobs on three simulated GPUs.
 
 `murmura new` chooses each run, and the real code trains it at full size without arithmetic. Counts
-are exact, and times are estimates. Prints JSON on stdout, and exits with 1 if a bound is missed.
+are exact, and times are estimates. Prints JSON on stdout, and exits with 1 on a regression.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from benchmarks.bounds import measured_outside, report_and_exit
+from benchmarks.bounds import Record, judge, report_and_exit
 from benchmarks.gpu_cost.jobs import JOBS
 from benchmarks.gpu_cost.steps import Figures
 from benchmarks.gpu_cost.trial import traces
@@ -29,6 +29,14 @@ AT_MOST: Final = {
     "t4_stage_time_to_3060": 1.6,
     "jobs_over_memory": 0,
 }
+RECORDS: Final = {
+    "lora_speed_to_trl": Record(1.70, noise=0.05),
+    "qlora_speed_to_trl": Record(1.63, noise=0.05),
+    "mixture_launches_per_token": Record(18.3, noise=1),
+    "mixture_waits_per_microbatch": Record(27, noise=1),
+    "t4_stage_time_to_3060": Record(1.35, noise=0.05),
+}
+"""The counts are exact, but they change slightly with the versions of the libraries."""
 _PROCESSES_MAX: Final = 2
 
 
@@ -48,7 +56,7 @@ def main() -> None:
             if not options.json:
                 print(f"{time.monotonic() - started_s:.0f} s, {job}: {cards}", file=sys.stderr)
     found = _summary(jobs)
-    report_and_exit(found | {"jobs": jobs}, measured_outside(found, AT_LEAST, AT_MOST), started_s)
+    report_and_exit(found | {"jobs": jobs}, judge(found, AT_LEAST, AT_MOST, RECORDS), started_s)
 
 
 def _summary(jobs: dict[str, dict[str, Figures]]) -> Figures:

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import click
 
-from benchmarks.bounds import outside, report_and_exit
+from benchmarks.bounds import Record, judge, report_and_exit
 from benchmarks.home_pipeline import download, model, quality, scenarios
 from testkit.processes import homes
 
@@ -25,6 +25,12 @@ AT_MOST: Final = {
     "minutes_lost_on_crash": 30,
     "copy_link_share": 0.1,
     "founder_download_share": 0.5,
+}
+RECORDS: Final = {
+    "utilization": Record(0.86, noise=0.04),
+    "unequal_efficiency": Record(0.98, noise=0.05),
+    "minutes_lost_on_crash": Record(21, noise=4),
+    "founder_download_share": Record(0.37, noise=0.01),
 }
 AUDITS_AT_LEAST: Final = {"audits_completed": model.STAGES}
 AUDITS_AT_MOST: Final = {"audit_cost_points": 3}
@@ -61,7 +67,7 @@ def main(
     name: str,
     keep: Path | None,
 ) -> None:
-    """Measure, print, and exit 1 if a figure misses its bound."""
+    """Measure, print, and exit 1 if a figure has regressed."""
     if of_quality != (data is not None):
         raise click.UsageError("--quality and --data DIR need each other")
     if of_quality and of_audits:
@@ -72,14 +78,14 @@ def main(
         folder.mkdir(exist_ok=True)
         if data is not None:
             found = quality.measure(folder, data, name)
-            broken = outside(found, QUALITY_AT_LEAST, {})
+            verdict = judge(found, QUALITY_AT_LEAST, {}, records={})
         elif of_audits:
             found = _prepare(folder) | scenarios.audit_cost(folder, steps=3)
-            broken = outside(found, AUDITS_AT_LEAST, AUDITS_AT_MOST)
+            verdict = judge(found, AUDITS_AT_LEAST, AUDITS_AT_MOST, records={})
         else:
             found = _prepare(folder) | _measure(folder)
-            broken = outside(found, AT_LEAST, AT_MOST)
-    report_and_exit(found, broken, started_s)
+            verdict = judge(found, AT_LEAST, AT_MOST, RECORDS)
+    report_and_exit(found, verdict, started_s)
 
 
 def _prepare(folder: Path) -> dict[str, Any]:

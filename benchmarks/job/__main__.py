@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import click
 
-from benchmarks.bounds import measured_outside, report_and_exit
+from benchmarks.bounds import Record, judge, report_and_exit
 from benchmarks.finetune.data import copy_rows
 from benchmarks.job import mixture, tuning
 
@@ -23,6 +23,12 @@ AT_LEAST: Final = {
     "gain_ratio_to_trl": 0.95,
 }
 AT_MOST: Final = {"moe_loss_ratio": 1.03, "forecast_error": 0.3}
+RECORDS: Final = {
+    "job_speed_to_trl": Record(1.17, noise=0.15),
+    "pair_speed_to_trl": Record(1.80, noise=0.25),
+    "stages_speed_to_trl": Record(1.62, noise=0.25),
+}
+_ROWS: Final = 96
 _PARTS: Final = (*tuning.PARTS, "moe")
 _TEXT_ROWS: Final = 1000
 
@@ -42,7 +48,9 @@ _TEXT_ROWS: Final = 1000
     " else its rows]",
 )
 @click.option("--only", type=click.Choice(_PARTS), multiple=True, help="Run only these jobs.")
-@click.option("--rows", type=click.IntRange(24), default=96, help="Rows to tune on. [default: 96]")
+@click.option(
+    "--rows", type=click.IntRange(24), default=_ROWS, show_default=True, help="Rows to tune on."
+)
 @click.option(
     "--keep", type=click.Path(path_type=Path), help="A new directory for logs and exports."
 )
@@ -55,7 +63,7 @@ def main(
     rows: int,
     keep: Path | None,
 ) -> None:
-    """Measure, print, and exit 1 if a figure misses its bound."""
+    """Measure, print, and exit 1 if a figure has regressed."""
     started_s = time.monotonic()
     parts = set(only or _PARTS)
     data = data / "gsm8k" if (data / "gsm8k").is_dir() else data
@@ -69,7 +77,8 @@ def main(
             found["mixture_text"], content = _mixture_text(text, data, folder)
             found |= mixture.figures(folder, content)
     found["forecast_error"] = max(v for key, v in found.items() if key.endswith("_forecast_error"))
-    report_and_exit(found, measured_outside(found, AT_LEAST, AT_MOST), started_s)
+    records = RECORDS if rows == _ROWS else {}
+    report_and_exit(found, judge(found, AT_LEAST, AT_MOST, records), started_s)
 
 
 def _mixture_text(given: Path | None, data: Path, folder: Path) -> tuple[str, str]:

@@ -15,7 +15,7 @@ from typing import Any, Final
 import click
 import torch
 
-from benchmarks.bounds import measured_outside, report_and_exit
+from benchmarks.bounds import Record, judge, report_and_exit
 from benchmarks.mixtures import largest, memory, quality, rows
 from benchmarks.mixtures.inputs import write_text
 
@@ -26,6 +26,11 @@ AT_MOST: Final = {
     "moe_bytes_ratio": 0.6,
     "moe_loss_ratio": 1.02,
 }
+RECORDS: Final = {
+    "largest_mixture_billions": Record(4.29, noise=0.1),
+    "moe_bytes_ratio": Record(0.52, noise=0.01),
+}
+"""The other figures vary with the seed and the text by as much as their goals allow."""
 _PARTS: Final = ("memory", "largest", "quality", "rows")
 
 
@@ -44,7 +49,7 @@ _PARTS: Final = ("memory", "largest", "quality", "rows")
 def main(
     *, as_json: bool, parts: tuple[str, ...], data: Path | None, seed: int, steps: int
 ) -> None:
-    """Measure, print, and exit 1 if a figure misses its bound."""
+    """Measure, print, and exit 1 if a figure has regressed."""
     started_s = time.monotonic()
     torch.set_num_threads(1)
     found: dict[str, Any] = {"seed": seed}
@@ -60,7 +65,7 @@ def main(
             found |= quality.measure(folder, held_out, seed=seed, steps=steps)
         if "rows" in parts:
             found |= rows.measure(data)
-    report_and_exit(found, measured_outside(found, AT_LEAST, AT_MOST), started_s)
+    report_and_exit(found, judge(found, AT_LEAST, AT_MOST, RECORDS), started_s)
 
 
 if __name__ == "__main__":

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import click
 
-from benchmarks.bounds import outside, report_and_exit
+from benchmarks.bounds import Record, judge, report_and_exit
 from benchmarks.published import catalogue, experts, mixtures, real, stage_memory
 
 AT_LEAST: Final = {"catalogue_size": 25, "expert_token_speedup": 20, "expert_training_speedup": 2}
@@ -22,6 +22,11 @@ AT_MOST: Final = {
     "expert_token_error": 1e-5,
     "expert_training_error": 1e-5,
     "stage_forecast_error": 0.2,
+}
+RECORDS: Final = {
+    "new_peak_gb": Record(0.64, noise=0.2),
+    "stage_forecast_error": Record(0.11, noise=0.06),
+    "gain_ratio_to_one_process": Record(0.997, noise=0.03),
 }
 REAL_AT_LEAST: Final = {"gain_ratio_to_one_process": 0.95}
 REAL_AT_MOST: Final = {"audits_failed": 0}
@@ -39,7 +44,7 @@ REAL_AT_MOST: Final = {"audits_failed": 0}
     "--keep", type=click.Path(path_type=Path), help="A new directory for logs and checkpoints."
 )
 def main(*, as_json: bool, is_real: bool, data: Path | None, keep: Path | None) -> None:
-    """Measure, print, and exit 1 if a figure misses its bound."""
+    """Measure, print, and exit 1 if a figure has regressed."""
     if is_real != (data is not None):
         raise click.UsageError("--real and --data DIR need each other")
     started_s = time.monotonic()
@@ -48,11 +53,11 @@ def main(*, as_json: bool, is_real: bool, data: Path | None, keep: Path | None) 
         folder.mkdir(exist_ok=True)
         if data is not None:
             found = real.figures(folder, data)
-            broken = outside(found, REAL_AT_LEAST, REAL_AT_MOST)
+            verdict = judge(found, REAL_AT_LEAST, REAL_AT_MOST, RECORDS)
         else:
             found = _measure(folder)
-            broken = outside(found, AT_LEAST, AT_MOST)
-    report_and_exit(found, broken, started_s)
+            verdict = judge(found, AT_LEAST, AT_MOST, RECORDS)
+    report_and_exit(found, verdict, started_s)
 
 
 def _measure(folder: Path) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from typing import Final
 
 import click
 
-from benchmarks.bounds import measured_outside, report_and_exit
+from benchmarks.bounds import judge, report_and_exit
 from benchmarks.job.tuning import MODEL
 from benchmarks.real_models.models import model_folder
 from benchmarks.tasks import labels, preferences, real
@@ -56,7 +56,7 @@ def main(
     seed: int,
     keep: Path | None,
 ) -> None:
-    """Measure, print, and exit 1 if a figure misses its bound."""
+    """Measure, print, and exit 1 if a figure misses its goal."""
     if is_real != (data is not None):
         raise click.UsageError("pass --real and --data together")
     parts: dict[str, Callable[[Path, Path, int], dict[str, float]]] = dict(_PARTS)
@@ -74,7 +74,7 @@ def main(
             found |= parts[name](folder, model_folder(MODEL), seed)
     found = real.lowest_speed(found) | found
     at_least = real.AT_LEAST if is_real else AT_LEAST
-    report_and_exit(found, measured_outside(found, at_least, AT_MOST), started_s)
+    report_and_exit(found, judge(found, at_least, AT_MOST, records={}), started_s)
 
 
 if __name__ == "__main__":
