@@ -10,7 +10,9 @@ ALL_EXTRAS = import tomllib; print(*(name for name in tomllib.load(open("pyproje
 # Files start in the given order. Sorted by their number of tests, the slowest would start last.
 # One more worker than cores, because process tests spend much of their time waiting.
 JOBS ?= $(shell expr $$(nproc) + 1)
-PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --maxprocesses 8 --dist loadfile --no-loadscope-reorder --durations 10
+PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --maxprocesses 8 --dist loadfile --no-loadscope-reorder --durations 10 -p tests.selection $(RESUME)
+# A hash of the tracked files' contents, including uncommitted changes.
+CONTENT = $(shell { git rev-parse 'HEAD^{tree}'; git diff HEAD; } | git hash-object --stdin)
 QUICK := smoke or not (process or slow)
 # Collecting every file would take each worker half a minute. The contract and the journeys are longest, so they start first.
 MARKED = $(shell grep -rlwE 'guard|journey' tests --include 'test_*.py' --exclude-dir contract --exclude-dir journeys --exclude-dir live | sort)
@@ -20,7 +22,7 @@ LIVE = $(shell ls -r tests/deploy/live/test_*.py)
 # Tests start hundreds of Python processes, each of which would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install setup example demo docs reference lint test test-journeys test-install test-processes test-gpu test-deploy test-all soak format clean
+.PHONY: help install setup example demo docs reference lint test test-journeys test-slice test-install test-processes test-gpu test-deploy test-all soak format clean
 
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -75,6 +77,9 @@ test-journeys: setup ## The contract of all modes, the main journeys, and the sl
 	$(PYTEST) -m "(journey or guard) and not ($(QUICK)) and not soak" \
 	  tests/contract tests/journeys $(MARKED)
 
+test-slice: setup ## A hundredth of the tests that only test-all has. The commit's content selects it.
+	$(PYTEST) --slice $(CONTENT) -m "(process or slow and not soak) and not (smoke or guard or journey)"
+
 # Compiling every installed module would take longer than the test itself.
 test-install: setup ## Install the last commit with only its declared dependencies, and train.
 	PIP_COMPILE=false $(BIN)/python -m benchmarks.first_run --json --any-speed
@@ -94,7 +99,8 @@ test-deploy: setup ## The units under systemd, the image, the manifests and the 
 	DEPLOY_CACHE=$(abspath $(DEPLOY_CACHE)) unshare --net --pid --mount-proc --kill-child \
 	  sh -c 'ip link set lo up && $(PYTEST) -o faulthandler_timeout=5400 $(LIVE); exit $$?'
 
-test-all: lint ## All of the above, every process test, simulator seed and injected bug.
+test-all: export RESUME = --resume=build/passed/$(CONTENT)
+test-all: lint ## All of the above, every process test, simulator seed and injected bug. Resumes after a break.
 	$(INSTALL) -e '.[clients]' || echo "without the extra 'clients'; its tests are skipped" >&2
 	$(PYTEST) -m "not process and not soak"
 	$(MAKE) test-processes test-install test-deploy
