@@ -53,8 +53,8 @@ def duration_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator
         )
     if nodes <= 1 and info.shares_work(run):
         yield from _second_machine_advice(run, hardware, found)
-    if not choices.hours and whole_job_seconds(run, hardware, nodes) > LONG_JOB_S:
-        yield _long_job_warning(run, hardware, nodes, is_cpu=compute.is_cpu)
+    if not choices.hours:
+        yield from _long_job_warning(run, hardware, nodes, is_cpu=compute.is_cpu)
 
 
 def timed_hardware(choices: Choices, founder: FounderMachine, width: int) -> Hardware:
@@ -103,18 +103,23 @@ def _second_machine_helps(run: RunSpec, hardware: Hardware) -> bool:
     return alone.job_seconds >= _HELPFUL_GAIN * shared_s
 
 
-def _long_job_warning(run: RunSpec, hardware: Hardware, nodes: int, *, is_cpu: bool) -> Note:
+def _long_job_warning(
+    run: RunSpec, hardware: Hardware, nodes: int, *, is_cpu: bool
+) -> Iterator[Note]:
+    job_s = whole_job_seconds(run, hardware, nodes)
+    if job_s <= LONG_JOB_S:
+        return
     may_skip_passes = run.training.passes > 1 and not run.teaches_facts
     one_pass = "`murmura new PATH --epochs 1`, " if may_skip_passes else ""
     text = (
-        f"this is a long job, of about {_duration(run, hardware, nodes)}. To shorten it, use"
+        f"this is a long job, of about {duration(job_s)}. To shorten it, use"
         f" {one_pass}`murmura new PATH --hours N` or a smaller model"
     )
-    gpus = replace(hardware, compute=FlopRate.of_gpu())
-    gain = whole_job_seconds(run, hardware, nodes) / whole_job_seconds(run, gpus, nodes)
-    if is_cpu and gain >= _HELPFUL_GAIN:  # otherwise the link is the limit
-        text += f". With a recent GPU it would take about {_duration(run, gpus, nodes)}"
-    return Topic.TIME.warning(text)
+    if is_cpu:
+        gpu_job_s = whole_job_seconds(run, replace(hardware, compute=FlopRate.of_gpu()), nodes)
+        if job_s >= _HELPFUL_GAIN * gpu_job_s:  # otherwise the link is the limit
+            text += f". With a recent GPU it would take about {duration(gpu_job_s)}"
+    yield Topic.TIME.warning(text)
 
 
 def _in_local_network(hardware: Hardware) -> Hardware:
