@@ -81,10 +81,18 @@ class Internet:
         is_relayed = any(other in self.hosts[one].members() for one, other in online)
         return self.broken_link == set(names) and not is_relayed
 
+    def is_direct(self, one: PeerID, other: PeerID) -> bool:
+        is_local = self._names.get(other) == self._names[one]
+        is_open = self.relay in (None, one, other)
+        return is_local or (is_open and not self._is_broken(one, other))
+
+    def is_relayed(self, one: PeerID, other: PeerID) -> bool:
+        return self.relay is not None or {one, other} in self._detours
+
     def _is_broken(self, *pair: PeerID) -> bool:
         return self.broken_link == {self._names.get(peer) for peer in pair}
 
-    def _connect_by_relay(self, one: PeerID, other: PeerID) -> None:
+    def connect_by_relay(self, one: PeerID, other: PeerID) -> None:
         if self._is_broken(one, other):
             self._detours.add(frozenset((one, other)))
             self.update_links()
@@ -178,10 +186,7 @@ class _Host(MemoryHost):
         return [peer for peer in self._connections if peer != self._internet.relay]
 
     def relayed_peers(self) -> list[PeerID]:
-        internet = self._internet
-        if internet.relay:
-            return self.members()
-        return [peer for peer in self.members() if {self.peer_id, peer} in internet._detours]
+        return [peer for peer in self.members() if self._internet.is_relayed(self.peer_id, peer)]
 
     def reaches(self, peer: PeerID) -> bool:
         return not self._network.link(self.peer_id, peer).cut
@@ -229,9 +234,7 @@ class _Host(MemoryHost):
             await handler(stream)
 
     def _is_direct(self, peer: PeerID) -> bool:
-        is_local = self._internet._names.get(peer) == self.process.name
-        is_open = self._internet.relay in (None, peer, self.peer_id)
-        return is_local or (is_open and not self._internet._is_broken(self.peer_id, peer))
+        return self._internet.is_direct(self.peer_id, peer)
 
     async def _dial(self, peer: PeerID) -> None:
         await trio.lowlevel.checkpoint()
@@ -261,7 +264,7 @@ class _Host(MemoryHost):
         try:
             if not await _is_granted(circuit, peer):
                 raise PeerUnreachableError(peer, "the relay has refused a circuit")
-            self._internet._connect_by_relay(self.peer_id, peer)
+            self._internet.connect_by_relay(self.peer_id, peer)
             connection = self._connections[peer]
             task_status.started()
             while self._connections.get(peer) is connection:
