@@ -9,6 +9,7 @@ import zipfile
 import pytest
 
 import murmura
+from murmura.node.machine.host.build import build_id
 from testkit.node.processes import REPOSITORY
 from tests.stable_names import recorded
 
@@ -43,6 +44,7 @@ def test_the_source_distribution_builds_the_same_wheel(wheel, tmp_path):
 def test_there_is_one_version_number(machines):
     for command in ("murmura version", "python -m murmura version", "python -m node.cli version"):
         assert machines[0].run(command).split()[1] == murmura.__version__
+    assert f"build {build_id()}" in machines[0].run("murmura version")
     deploy = "".join(p.read_text() for p in (REPOSITORY / "deploy").rglob("*") if p.is_file())
     assert set(re.findall(r"murmura:(\d[\d.]*)", deploy)) == {murmura.__version__}
     changelog = (REPOSITORY / "CHANGELOG.md").read_text()

@@ -26,6 +26,7 @@ from murmura.node.commands.doctor.reachability import (
 )
 from murmura.node.commands.doctor.transport import startable_p2pd
 from murmura.node.errors import ConfigError, NodeError, file_error
+from murmura.node.machine.host.build import build_id
 from murmura.node.machine.host.config import EffectiveSettings, NodeConfig, flag_name
 from murmura.node.machine.host.container import cores_available, memory_limit_bytes
 from murmura.node.machine.host.files import write_atomically
@@ -170,7 +171,7 @@ def _peers(
 
 def _versions() -> Finding:
     """Report the relevant versions and any missing packages."""
-    found = [f"murmura {SOFTWARE_VERSION}"]
+    found = [f"murmura {SOFTWARE_VERSION} (build {build_id()})"]
     missing = []
     for name in _PACKAGES:
         try:

@@ -15,6 +15,7 @@ from murmura.node.commands.report import baseline
 from murmura.node.commands.report.figures import MemoryUse, Report
 from murmura.node.commands.report.random_run import fitting_run, random_task
 from murmura.node.errors import ConfigError, NodeError, file_error
+from murmura.node.machine.host.build import build_id
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.limits import processor
 from murmura.node.stored.forecast.memory import (
@@ -144,6 +145,7 @@ def _versions() -> dict[str, str]:
     """Leaves out the kernel's release, which may name the machine that built it."""
     found = {
         "murmura": SOFTWARE_VERSION,
+        "build": build_id(),
         "python": f"{platform.python_version()} on {platform.system()} {platform.machine()}",
         "torch": str(torch.__version__),
         "cuda": torch.version.cuda,
