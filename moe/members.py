@@ -10,7 +10,7 @@ import trio
 
 from murmura.moe.rpcs import MEMBERS
 from murmura.protocols.ids import PeerID
-from murmura.protocols.moe.result.messages import Message, Report
+from murmura.protocols.moe.result.messages import Message, ResultReport
 from murmura.protocols.moe.safeguard import REPORT_LIFE_S
 from murmura.swarm.calls import CALL_FAILURES, Caller
 
@@ -29,18 +29,21 @@ class Members:
     """Sends `own` report to the `listed` nodes: news at once, and otherwise every few seconds."""
 
     def __init__(
-        self, caller: Caller, own: Callable[[], Report], listed: Callable[[], Collection[PeerID]]
+        self,
+        caller: Caller,
+        own: Callable[[], ResultReport],
+        listed: Callable[[], Collection[PeerID]],
     ) -> None:
         self._caller = caller
         self.own = own
         self._listed = listed
-        self._heard: dict[PeerID, tuple[float, Report]] = {}
+        self._heard: dict[PeerID, tuple[float, ResultReport]] = {}
         self._told: dict[PeerID, tuple[float, object]] = {}
         self._asking: set[PeerID] = set()
         self._changed = trio.Event()
 
     @property
-    def reports(self) -> Mapping[PeerID, Report]:
+    def reports(self) -> Mapping[PeerID, ResultReport]:
         since_s = trio.current_time() - REPORT_LIFE_S
         return {peer: report for peer, (at_s, report) in self._heard.items() if at_s >= since_s}
 
@@ -90,7 +93,7 @@ class Members:
             for peer in self._peers:
                 nursery.start_soon(renew, peer)
 
-    def hear(self, peer: PeerID, report: Report) -> None:
+    def hear(self, peer: PeerID, report: ResultReport) -> None:
         if peer in self._listed() and report.revision == self.own().revision:
             if peer in self._heard and _news(self._heard[peer][1]) != _news(report):
                 self.note_news()
@@ -108,12 +111,12 @@ class Members:
 
     async def _exchange(self, peer: PeerID) -> bool:
         own = self.own()
-        if (report := await self.ask(peer, own, Report)) is not None:
+        if (report := await self.ask(peer, own, ResultReport)) is not None:
             self.hear(peer, report)
         self._told[peer] = trio.current_time(), _news(own)
         self._asking.discard(peer)
         return report is not None
 
 
-def _news(report: Report) -> object:
+def _news(report: ResultReport) -> object:
     return report.is_done, report.final, report.stored, report.is_leaving, report.notes

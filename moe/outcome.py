@@ -28,7 +28,7 @@ from murmura.protocols.moe.result.messages import (
     FinalWanted,
     Message,
     NotesWanted,
-    Report,
+    ResultReport,
 )
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.shown import counted
@@ -278,8 +278,8 @@ class Outcome:
     def wire(self) -> Mapping[str, Endpoint]:
         return MEMBERS.serve(self._answer) | FINAL_PARTS.serve(self.ending.parts.given.answer)
 
-    def _report(self) -> Report:
-        return Report(
+    def _report(self) -> ResultReport:
+        return ResultReport(
             revision=self._revision,
             step=(self._trunk.step or 0) if self._context.options.train else None,
             is_done=self._trunk.finished,
@@ -295,7 +295,7 @@ class Outcome:
 
     async def _reply(self, peer: PeerID, request: Message) -> Message:
         match request:
-            case Report():
+            case ResultReport():
                 self._members.hear(peer, request)
                 return self._report()
             case NotesWanted():

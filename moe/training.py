@@ -20,7 +20,7 @@ from murmura.moe.layer import LayerStats
 from murmura.moe.members import LOOK_S
 from murmura.protocols.answers import Answers
 from murmura.protocols.ids import PeerID
-from murmura.protocols.moe.result.messages import Report
+from murmura.protocols.moe.result.messages import ResultReport
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run.judging import background_of
 from murmura.swarm.answers.final import whole_run_seconds
@@ -293,13 +293,15 @@ class TrunkTraining:
         stored = await self._context.checkpoints.scan()
         return max((c.manifest.version for c in stored if c.manifest.part == TRUNK), default=0)
 
-    def unfinished_neighbours(self) -> dict[PeerID, Report]:
+    def unfinished_neighbours(self) -> dict[PeerID, ResultReport]:
         """Return reports for trainers of earlier releases, which send none, if each has its own steps."""
         if self.gossip is None or self._averaging.recipe:
             return {}
         neighbours = self.gossip.core.neighbourhood.current.items()
         return {
-            peer: Report(step=n.models) for peer, n in neighbours if n.models and not n.finished
+            peer: ResultReport(step=n.models)
+            for peer, n in neighbours
+            if n.models and not n.finished
         }
 
     def refuses(self, peer: PeerID) -> bool:

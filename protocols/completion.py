@@ -17,11 +17,11 @@ from murmura.protocols.untrusted import decoder_of
 
 SERVICE: Final = "completion"
 REQUEST: Final = {"final": True}
-"""Asks for `Report.final` too, which releases before 0.9 would reject."""
+"""Asks for `CompletionReport.final` too, which releases before 0.9 would reject."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
+class CompletionReport:
     """A node's reply to the request `{}` or `REQUEST`."""
 
     phase: RunID | None = None
@@ -36,7 +36,7 @@ class Report:
     """The hash of its final model, if it knows one."""
 
 
-report_untrusted = decoder_of(Report)
+report_untrusted = decoder_of(CompletionReport)
 
 
 class Barriers:
@@ -55,7 +55,9 @@ class Barriers:
         self.awaited: frozenset[PeerID] = frozenset()
         """The members that have not reached the current barrier."""
 
-    def may_collect(self, now_s: float, own: Report, members: Mapping[PeerID, Report]) -> bool:
+    def may_collect(
+        self, now_s: float, own: CompletionReport, members: Mapping[PeerID, CompletionReport]
+    ) -> bool:
         if self._finished_s is None and self._is_over(own, members):
             self._finished_s = now_s
         if self._finished_s is None:
@@ -63,7 +65,9 @@ class Barriers:
         self.awaited = _working(own, members)
         return not (self.awaited or own.working) or now_s >= self._finished_s + self._wait_s
 
-    def may_leave(self, now_s: float, own: Report, members: Mapping[PeerID, Report]) -> bool:
+    def may_leave(
+        self, now_s: float, own: CompletionReport, members: Mapping[PeerID, CompletionReport]
+    ) -> bool:
         """Call it once the result is collected. Working members get no second time limit."""
         assert self._finished_s is not None
         if self._collected_s is None:
@@ -74,20 +78,22 @@ class Barriers:
         since_s = self._collected_s if collecting else self._finished_s
         return not self.awaited or now_s >= since_s + self._wait_s
 
-    def _is_over(self, own: Report, members: Mapping[PeerID, Report]) -> bool:
+    def _is_over(self, own: CompletionReport, members: Mapping[PeerID, CompletionReport]) -> bool:
         if own.finished or self._trains:
             return own.finished
         # The slowest trainer may still need this node's experts, or its relay.
         return any(report.finished for report in members.values()) and not _working(own, members)
 
 
-def _working(own: Report, members: Mapping[PeerID, Report]) -> frozenset[PeerID]:
+def _working(
+    own: CompletionReport, members: Mapping[PeerID, CompletionReport]
+) -> frozenset[PeerID]:
     return frozenset(
         peer for peer, report in members.items() if report.working or _differs(own, report)
     )
 
 
-def _differs(own: Report, other: Report) -> bool:
+def _differs(own: CompletionReport, other: CompletionReport) -> bool:
     """If so, one of the two is about to apply an amendment, or to adopt the other's model."""
     return other.finished and (other.phase != own.phase or models_differ(own.final, other.final))
 

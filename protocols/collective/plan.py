@@ -40,7 +40,7 @@ def member_name(peer: PeerID) -> bytes:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
+class WorkReport:
     """What a peer states when it joins a round. Times are 0 until they have been measured."""
 
     ADDED: ClassVar[tuple[str, ...]] = ("confirmed",)
@@ -120,10 +120,10 @@ class OuterRates:
     momentum: Annotated[float, Range(0.0, 0.999)]
 
 
-T = TypeVar("T", Plan, Report)
+T = TypeVar("T", Plan, WorkReport)
 
 
-def to_bytes(value: Plan | Report) -> bytes:
+def to_bytes(value: Plan | WorkReport) -> bytes:
     return bytes(msgpack.packb(encode_for_peers(value)))
 
 
@@ -132,14 +132,14 @@ def from_bytes_untrusted(shape: type[T], raw: bytes) -> T:
     return decode_untrusted(shape, unpack_untrusted(raw))
 
 
-def report_of(note: bytes, *, spot_checks: bool = True) -> Report:
+def report_of(note: bytes, *, spot_checks: bool = True) -> WorkReport:
     """A malformed report counts as empty at every member. Its relay may be the one to blame.
 
     A run without spot checks may have earlier releases, for which `confirmed` is malformed.
     """
     try:
         plain = unpack_untrusted(note)
-        report = decode_untrusted(Report, plain)
+        report = decode_untrusted(WorkReport, plain)
     except RemoteProtocolError:
-        return Report()
-    return report if spot_checks or "confirmed" not in plain else Report()
+        return WorkReport()
+    return report if spot_checks or "confirmed" not in plain else WorkReport()

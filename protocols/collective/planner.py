@@ -23,9 +23,9 @@ from murmura.protocols.collective.plan import (
     TRIAL_ROUNDS,
     OuterRates,
     Plan,
-    Report,
     Share,
     Standby,
+    WorkReport,
     member_name,
 )
 from murmura.protocols.collective.recipe import (
@@ -59,7 +59,7 @@ _POSITIONS: Final = 1 << 55
 @dataclass(frozen=True, slots=True)
 class _Member:
     name: bytes
-    report: Report
+    report: WorkReport
     """With its samples and backlog capped."""
     cost: Cost
     age: int
@@ -123,7 +123,7 @@ def next_plan(
     budget: Budget,
     plan: Plan,
     version: int,
-    reports: Mapping[bytes, Report],
+    reports: Mapping[bytes, WorkReport],
     *,
     alone_s: float = 0.0,
 ) -> tuple[OuterRates, Plan]:
@@ -204,7 +204,7 @@ def accepted_samples(plan: Plan, claimed: Mapping[PeerID, float]) -> dict[PeerID
     return {peer: min(int(n), assigned.get(member_name(peer), 0)) for peer, n in claimed.items()}
 
 
-def _members(plan: Plan, reports: Mapping[bytes, Report]) -> list[_Member]:
+def _members(plan: Plan, reports: Mapping[bytes, WorkReport]) -> list[_Member]:
     """Cap the reports, and order them by seniority."""
     shares = {share.name: share for share in plan.shares if share.name in reports}
     measured = {
@@ -237,7 +237,7 @@ def _members(plan: Plan, reports: Mapping[bytes, Report]) -> list[_Member]:
     return members
 
 
-def _boost_limit(plan: Plan, share: Share, reports: Mapping[bytes, Report]) -> float:
+def _boost_limit(plan: Plan, share: Share, reports: Mapping[bytes, WorkReport]) -> float:
     """Absent members count as unconvinced, so leaving some out of a group creates no majority."""
     others = {item.name for item in plan.shares} - {share.name}
     votes = sum(share.name in reports[name].confirmed for name in others & reports.keys())

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from murmura.protocols.averaging.messages import MEMBERS_MAX
-from murmura.protocols.collective.plan import CONFIRMED_MAX, Plan, Report, Share
+from murmura.protocols.collective.plan import CONFIRMED_MAX, Plan, Share, WorkReport
 from murmura.protocols.collective.recipe import ROUNDS_MIN, Budget
 
 PAIRS_MAX: Final = 32
@@ -90,7 +90,7 @@ class Verifier:
         known = (share.name for share in plan.shares if share.name in self._records)
         return tuple(name for name in known if self._records[name].is_confirmed)[:CONFIRMED_MAX]
 
-    def choose(self, plan: Plan, reports: Mapping[bytes, Report]) -> SpotCheck | None:
+    def choose(self, plan: Plan, reports: Mapping[bytes, WorkReport]) -> SpotCheck | None:
         """Return the check of a round whose mean was accepted, if one is due."""
         fast = [s for s in plan.shares if s.name in reports and _is_fast(s, reports[s.name])]
         usual_s = statistics.median_high(share.sample_s for share in plan.shares) if fast else 0.0
@@ -140,7 +140,7 @@ class Verifier:
         return record.score is not None
 
 
-def _is_fast(share: Share, report: Report) -> bool:
+def _is_fast(share: Share, report: WorkReport) -> bool:
     return share.boost > 1 or 0 < _CLAIM_RATIO * report.sample_s < share.sample_s
 
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Any, Final, Literal, TypeAlias
 
-from murmura.protocols.contributions.report import REPORTED_MAX, Entry, Report, Samples
+from murmura.protocols.contributions.report import REPORTED_MAX, ContributionsReport, Entry, Samples
 from murmura.protocols.contributions.totals import Point, Points, Totals
 from murmura.protocols.ids import PeerID
 from murmura.protocols.names import name_problem
@@ -247,7 +247,7 @@ class Ledger:
 
     # --- what others report ---
 
-    def merge_untrusted(self, reports: Mapping[PeerID, Report]) -> None:
+    def merge_untrusted(self, reports: Mapping[PeerID, ContributionsReport]) -> None:
         """Fill in the work that this node has missed."""
         higher: dict[PeerID, list[Entry]] = defaultdict(list)
         for sender, report in reports.items():

@@ -44,7 +44,7 @@ class Unit:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
+class ContributionsReport:
     name: MachineName = ""
     """The sender's."""
     unit: Unit = field(default_factory=Unit)

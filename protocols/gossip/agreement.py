@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from murmura.protocols.gossip.events import FetchFinal, FinalFetched
-from murmura.protocols.gossip.messages import Report
+from murmura.protocols.gossip.messages import MemberProgress
 from murmura.protocols.gossip.roster import Roster
 from murmura.protocols.ids import PeerID
 
@@ -83,7 +83,7 @@ class Agreement:
         self._majority_s = math.inf
         """Since when a majority has held our model."""
         self._rivals: dict[PeerID, _Rival] = {}
-        self._holders: dict[bytes, dict[PeerID, Report]] = {}
+        self._holders: dict[bytes, dict[PeerID, MemberProgress]] = {}
         self._fetching: FetchFinal | None = None
 
     @property
@@ -107,7 +107,7 @@ class Agreement:
         self._majority_s = math.inf
 
     def decide(
-        self, now_s: float, own: Report, *, step: int, may_confirm: bool
+        self, now_s: float, own: MemberProgress, *, step: int, may_confirm: bool
     ) -> FetchFinal | None:
         """Return the model to fetch next, or else settle if the time has come."""
         self._survey(now_s, own, step)
@@ -143,9 +143,9 @@ class Agreement:
             rival.retry_at_s = now_s + self._patience_s
         self._fetching = None
 
-    def _survey(self, now_s: float, own: Report, step: int) -> None:
+    def _survey(self, now_s: float, own: MemberProgress, step: int) -> None:
         reports = {peer: member.report for peer, member in self._roster.live.items()}
-        holders: dict[bytes, dict[PeerID, Report]] = defaultdict(dict)
+        holders: dict[bytes, dict[PeerID, MemberProgress]] = defaultdict(dict)
         rivals = {p: rival for p, rival in self._rivals.items() if p in self._roster.peers}
         for peer, report in sorted((reports | {self._roster.own: own}).items()):
             if not report.root:

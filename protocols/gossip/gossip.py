@@ -80,9 +80,9 @@ from murmura.protocols.gossip.events import (
 )
 from murmura.protocols.gossip.inbox import Inbox
 from murmura.protocols.gossip.joining import Joiner
-from murmura.protocols.gossip.messages import Leaving, PushAnswer, Report, Verdict
+from murmura.protocols.gossip.messages import Leaving, MemberProgress, PushAnswer, Verdict
 from murmura.protocols.gossip.neighbourhood import Neighbourhood
-from murmura.protocols.gossip.pushes import ModelLayout, PeerStatus, Pushes
+from murmura.protocols.gossip.pushes import ModelLayout, ModelProgress, Pushes
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.gossip.team import Team
 from murmura.protocols.gossip.topology import Topology
@@ -245,9 +245,9 @@ class Gossip:
         return not self.finished or (self.team is not None and self.team.takes_models)
 
     @property
-    def status(self) -> PeerStatus:
+    def status(self) -> ModelProgress:
         """Our model's training progress."""
-        return PeerStatus(
+        return ModelProgress(
             epoch=self._epoch,
             sequence=self._sequence,
             trained=self._trained,
@@ -255,7 +255,7 @@ class Gossip:
         )
 
     @property
-    def offer(self) -> PeerStatus | None:
+    def offer(self) -> ModelProgress | None:
         """The newest snapshot that peers can fetch from us, or None."""
         return self.status if self._has_snapshot and self._joiner is None else None
 
@@ -632,7 +632,7 @@ class Gossip:
         return self._inbox.offer(event.peer, push, event.handle)
 
     def _received(self, now_s: float, peer: PeerID, message: object) -> list[GossipEffect]:
-        if self.team and isinstance(message, Report):
+        if self.team and isinstance(message, MemberProgress):
             return [] if self.neighbourhood.knows(peer) else self._look(now_s)
         if not isinstance(message, Leaving):
             return [Blame(peer, "a message that is not a gossip cast")]

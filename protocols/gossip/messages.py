@@ -6,7 +6,7 @@
 | `gossip` | ReferenceWanted | ReferenceHeld, or a PushAnswer that refuses the push |
 | `gossip` | Difference, the encoded blocks as one uint8 tensor | PushAnswer |
 | `gossip` | OfferWanted | ModelOffer (the bytes are then fetched as a snapshot, by their root) |
-| `gossip` (cast) | Leaving, Report | |
+| `gossip` (cast) | Leaving, MemberProgress | |
 
 Tags are part of the wire format: a new message gets a new tag, and a tag never changes its meaning.
 """
@@ -142,7 +142,7 @@ class Leaving:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
+class MemberProgress:
     """A member's progress, in a run with `one_model`. Each replaces the last, so any may be lost."""
 
     epoch: Natural
@@ -170,7 +170,7 @@ Message: TypeAlias = (
     | OfferWanted
     | ModelOffer
     | Leaving
-    | Report
+    | MemberProgress
 )
 _TAGS: Final[dict[str, type[Message]]] = {
     "push": Push,
@@ -181,7 +181,7 @@ _TAGS: Final[dict[str, type[Message]]] = {
     "offer-wanted": OfferWanted,
     "offer": ModelOffer,
     "leaving": Leaving,
-    "report": Report,
+    "report": MemberProgress,
 }
 _CODEC: Final = Tagged[Message]("gossip message", _TAGS)
 MESSAGES: Final = tagged(_CODEC)

@@ -25,7 +25,7 @@ class ModelLayout:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PeerStatus:
+class ModelProgress:
     """Our model's training progress, as reported in pushes and offers."""
 
     epoch: int
@@ -99,7 +99,7 @@ class Pushes:
         for neighbour in self._neighbourhood.current.values():
             neighbour.owed = not neighbour.finished
 
-    def due(self, now_s: float, status: PeerStatus) -> list[PushModel]:
+    def due(self, now_s: float, status: ModelProgress) -> list[PushModel]:
         """Send the newest snapshot to the neighbours with a pending push."""
         pushes = [
             self._push(peer, neighbour, status)
@@ -148,7 +148,7 @@ class Pushes:
             if neighbour.owed and peer not in self._called
         ]
 
-    def _push(self, peer: PeerID, neighbour: Neighbour, status: PeerStatus) -> PushModel:
+    def _push(self, peer: PeerID, neighbour: Neighbour, status: ModelProgress) -> PushModel:
         call = self._next_call
         self._next_call += 1
         neighbour.owed = False

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final
 
-from murmura.protocols.gossip.messages import Report
+from murmura.protocols.gossip.messages import MemberProgress
 from murmura.protocols.gossip.topology import Topology
 from murmura.protocols.ids import PeerID
 
@@ -19,7 +19,7 @@ _DOUBT_MAX: Final = 16
 
 @dataclass(slots=True)
 class Member:
-    report: Report
+    report: MemberProgress
     heard_s: float
     advanced_s: float
     """When its position last rose."""
@@ -69,7 +69,7 @@ class Roster:
         self._doubt = {peer: doubt for peer, doubt in self._doubt.items() if peer in others}
         return True
 
-    def hear(self, now_s: float, peer: PeerID, report: Report) -> int | None:
+    def hear(self, now_s: float, peer: PeerID, report: MemberProgress) -> int | None:
         """Return the samples that a member claims since its last report; None if this one is old."""
         member = self.live.get(peer)
         if member is None or report.epoch > member.report.epoch:

@@ -31,7 +31,7 @@ from murmura.protocols.gossip.events import (
     ProposeModel,
     StoreFinal,
 )
-from murmura.protocols.gossip.messages import Leaving, Report
+from murmura.protocols.gossip.messages import Leaving, MemberProgress
 from murmura.protocols.gossip.neighbourhood import Neighbourhood
 from murmura.protocols.gossip.roster import REPORT_EVERY_S, Roster
 from murmura.protocols.gossip.settings import GossipSpec
@@ -135,7 +135,7 @@ class Team:
                     self.divided.tally.forget_departed()
             case PeerDown(_, peer) | Received(_, peer, Leaving()):
                 self.roster.live.pop(peer, None)
-            case Received(now_s, peer, Report() as report):
+            case Received(now_s, peer, MemberProgress() as report):
                 self._hear(now_s, peer, report)
             case Trained(now_s) if event.loss is not None or not self.divided:
                 self._has_trained = True
@@ -163,7 +163,7 @@ class Team:
                 self._is_stored_confirmed = confirmed
         return []
 
-    def _hear(self, now_s: float, peer: PeerID, report: Report) -> None:
+    def _hear(self, now_s: float, peer: PeerID, report: MemberProgress) -> None:
         """A report for another length is from before or after an amendment."""
         if peer not in self.roster.peers or report.total != self.work.total:
             return
@@ -265,9 +265,9 @@ class Team:
         self.wake_at_s = min(self._report_at_s, now_s + _ENDING_TICK_S if is_ending else math.inf)
         return [Send(peer, report) for peer in self.roster.peers if is_due]
 
-    def _report(self) -> Report:
+    def _report(self) -> MemberProgress:
         root = self.agreement.root
-        return Report(
+        return MemberProgress(
             epoch=self._epoch,
             sequence=self._sequence,
             total=self.work.total,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
-from murmura.protocols.contributions.report import Report
+from murmura.protocols.contributions.report import ContributionsReport
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RUN_BYTES_MAX
 from murmura.protocols.schema import Natural, Range, Size
@@ -49,7 +49,7 @@ class PublicStatus:
 class DetailedStatus(PublicStatus):
     """Sent only on request, because earlier releases refuse unknown keys."""
 
-    contributions: Report
+    contributions: ContributionsReport
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -54,12 +54,12 @@ from murmura.protocols.gossip.messages import (
     MESSAGES,
     Difference,
     Leaving,
+    MemberProgress,
     Message,
     ModelOffer,
     OfferWanted,
     Push,
     ReferenceWanted,
-    Report,
     signed_bytes,
 )
 from murmura.protocols.ids import PeerID
@@ -433,7 +433,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
                 incoming.timeout.deadline += self._offer_s
                 async with self._offer_lock:  # one copy, however many ask
                     return await self._offer()
-            case Leaving() | Report():
+            case Leaving() | MemberProgress():
                 return self._heard(incoming, message)
             case _:
                 raise RemoteProtocolError(f"{type(message).__name__} is not a request")

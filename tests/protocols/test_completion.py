@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from murmura.protocols.completion import Barriers, Report
+from murmura.protocols.completion import Barriers, CompletionReport
 from murmura.protocols.ids import RunID
 from testkit.fakes.signer import SeededSigner
 
 A, B = (SeededSigner(seed).peer_id for seed in (1, 2))
-IDLE = Report(phase=RunID(bytes(32)))
+IDLE = CompletionReport(phase=RunID(bytes(32)))
 WORKING = replace(IDLE, working=True, collecting=True)
 DONE = replace(IDLE, finished=True)
 EXPORTING = replace(DONE, collecting=True)

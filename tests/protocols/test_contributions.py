@@ -10,7 +10,12 @@ import pytest
 from murmura.protocols.collective.plan import Plan, Share, member_name
 from murmura.protocols.collective.planner import accepted_samples
 from murmura.protocols.contributions.ledger import Ledger, LedgerHistory, LedgerState, Terms
-from murmura.protocols.contributions.report import REPORT_BYTES_MAX, REPORTED_MAX, Entry, Report
+from murmura.protocols.contributions.report import (
+    REPORT_BYTES_MAX,
+    REPORTED_MAX,
+    ContributionsReport,
+    Entry,
+)
 from murmura.protocols.contributions.totals import POINTS_MAX, Totals
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
@@ -28,7 +33,7 @@ def ledger_of(me, stepping="shared", state=None, **terms):
 
 
 def report(ledger):
-    return Report(entries=ledger.entries())
+    return ContributionsReport(entries=ledger.entries())
 
 
 def accepted(ledger):
@@ -63,14 +68,16 @@ def test_work_seen_after_a_report_was_sent_is_added_to_it():
     ledger = ledger_of(C)
     for step in (10, 11):
         ledger.accept(step, {A: 4, B: 4, C: 4})
-    ledger.merge_untrusted({B: Report(entries=(Entry(peer=A, samples=58, step=10),))})
+    ledger.merge_untrusted({B: ContributionsReport(entries=(Entry(peer=A, samples=58, step=10),))})
     assert accepted(ledger)[A] == 62
 
 
 def test_a_claim_about_oneself_is_unconfirmed_and_bounded():
     ledger = ledger_of(B)
     ledger.accept(10, {A: 6, B: 6})
-    ledger.merge_untrusted({A: Report(entries=(Entry(peer=A, samples=1e9, unconfirmed=1e9),))})
+    ledger.merge_untrusted(
+        {A: ContributionsReport(entries=(Entry(peer=A, samples=1e9, unconfirmed=1e9),))}
+    )
     assert [(e.samples, e.unconfirmed) for e in ledger.entries()] == [(6, 9 * 12), (6, 0)]
 
 
@@ -79,14 +86,16 @@ def test_a_claim_about_oneself_is_unconfirmed_and_bounded():
 def test_no_report_changes_a_complete_record(stepping, each, claim):
     ledger = ledger_of(B, stepping)
     ledger.accept(1, {A: each, B: each})
-    ledger.merge_untrusted({C: Report(entries=(Entry(peer=A, samples=claim, step=1),))})
+    ledger.merge_untrusted(
+        {C: ContributionsReport(entries=(Entry(peer=A, samples=claim, step=1),))}
+    )
     assert accepted(ledger) == {A: each, B: each}
 
 
 def test_a_report_from_the_future_does_not_hide_later_work():
     ledger = ledger_of(B)
     ledger.advance(5)
-    ledger.merge_untrusted({C: Report(entries=(Entry(peer=A, samples=1, step=99),))})
+    ledger.merge_untrusted({C: ContributionsReport(entries=(Entry(peer=A, samples=1, step=99),))})
     ledger.accept(6, {A: 6, B: 6})
     assert accepted(ledger)[A] == 6
 
@@ -119,23 +128,27 @@ def test_work_before_and_after_a_rewind_counts():
 
 def test_only_a_member_can_change_its_name():
     ledger = ledger_of(C)
-    ledger.merge_untrusted({B: Report(entries=(Entry(peer=A, name="ada"),))})
-    ledger.merge_untrusted({D: Report(entries=(Entry(peer=A, name="eve"),))})
-    ledger.merge_untrusted({A: Report(name="\x1b[2J")})
+    ledger.merge_untrusted({B: ContributionsReport(entries=(Entry(peer=A, name="ada"),))})
+    ledger.merge_untrusted({D: ContributionsReport(entries=(Entry(peer=A, name="eve"),))})
+    ledger.merge_untrusted({A: ContributionsReport(name="\x1b[2J")})
     assert ledger.entries()[0].name == "ada"
-    ledger.merge_untrusted({A: Report(name="attic")})
+    ledger.merge_untrusted({A: ContributionsReport(name="attic")})
     assert ledger.entries()[0].name == "attic"
 
 
 def test_the_largest_report_fits_a_frame_and_cannot_exclude_members():
     large = {"name": "\U0001f600" * 32, "joined": 2**62}
     peers = [PeerID(index.to_bytes(64)) for index in range(REPORTED_MAX)]
-    full = Report(entries=tuple(Entry(peer=p, phase=2**62, step=2**62, **large) for p in peers))
+    full = ContributionsReport(
+        entries=tuple(Entry(peer=p, phase=2**62, step=2**62, **large) for p in peers)
+    )
     raw = msgpack.packb(encode(full))
     assert len(raw) < REPORT_BYTES_MAX - 2048
-    assert decode(Report, unpack_untrusted(raw)) == full
+    assert decode(ContributionsReport, unpack_untrusted(raw)) == full
     ledger = ledger_of(B)
-    ledger.merge_untrusted({C: Report(entries=tuple(Entry(peer=peer) for peer in peers))})
+    ledger.merge_untrusted(
+        {C: ContributionsReport(entries=tuple(Entry(peer=peer) for peer in peers))}
+    )
     ledger.accept(1, {A: 6, B: 6})
     assert accepted(ledger) == {A: 6, B: 6}
 

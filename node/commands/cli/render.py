@@ -11,7 +11,7 @@ import click
 from murmura.node.machine.host.hints import complete_hints
 from murmura.node.modes import MODES
 from murmura.node.stored.status_view.facts import Fact
-from murmura.node.stored.status_view.figures import Figures, figure_text
+from murmura.node.stored.status_view.figures import ProgressFigures, figure_text
 from murmura.node.stored.status_view.notices import Notice, abridged, failed_dials
 from murmura.node.stored.status_view.view import StatusView, view_of
 from murmura.protocols.shown import duration, listed, shown_all
@@ -88,7 +88,7 @@ def _swarm(view: StatusView) -> Iterator[Fact]:
     yield Fact("state", word + view.activity.detail)
 
 
-def _losses(figures: Figures) -> Iterator[str]:
+def _losses(figures: ProgressFigures) -> Iterator[str]:
     if figures.loss is not None:
         yield f"{figures.loss:.4g}"
     if figures.validation_loss is not None:
@@ -99,7 +99,7 @@ def _losses(figures: Figures) -> Iterator[str]:
         yield f"best {figures.best_loss:.4g} at step {figures.best_step:,}"
 
 
-def _speeds(figures: Figures) -> Iterator[str]:
+def _speeds(figures: ProgressFigures) -> Iterator[str]:
     if figures.speedup is not None:
         yield f"{figures.speedup:.1f}x this machine alone"
     if figures.local_batch:

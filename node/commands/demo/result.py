@@ -33,7 +33,7 @@ class Slow(str):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figures:
+class DemoFigures:
     """A demo's metrics. The keys are an interface, read by docs/results.md and the release tests."""
 
     DERIVED: ClassVar[tuple[str, ...]] = ()
@@ -53,7 +53,7 @@ class Figures:
 
     def to_json(self) -> dict[str, Any]:
         """Return plain data, with values rounded to their meaningful precision."""
-        of_all = [item.name for item in fields(Figures)]
+        of_all = [item.name for item in fields(DemoFigures)]
         own = [item.name for item in fields(self) if item.name not in of_all]
         return {name: self._rounded(name) for name in (*own, *self.DERIVED, *of_all)}
 

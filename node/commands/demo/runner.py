@@ -11,13 +11,13 @@ from pathlib import Path
 from typing import Any, Generic, TypeVar
 
 from murmura.node.commands.demo.cluster import ClusterT, Snapshot, View
-from murmura.node.commands.demo.result import Figures, Options, Result
+from murmura.node.commands.demo.result import DemoFigures, Options, Result
 from murmura.node.commands.demo.screen import Screen
 from murmura.node.commands.demo.story import NODE_FLAGS, export_models
 from murmura.node.commands.demo.watching import STILL_S, Watch
 
 BaselineT = TypeVar("BaselineT")
-FiguresT = TypeVar("FiguresT", bound=Figures)
+FiguresT = TypeVar("FiguresT", bound=DemoFigures)
 FindingT = TypeVar("FindingT")
 
 

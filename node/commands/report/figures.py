@@ -22,7 +22,7 @@ class MemoryUse:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
+class MachineReport:
     versions: dict[str, str]
     processor: str
     cores: int
@@ -45,7 +45,7 @@ class Report:
     """Wall time by phase; see `swarm.collective.round_cost`."""
 
 
-def table(report: Report) -> Iterator[str]:
+def table(report: MachineReport) -> Iterator[str]:
     """Yield the lines of a Markdown table."""
     rows = [("murmura bench --report", report.date), *_rows(report)]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
@@ -54,7 +54,7 @@ def table(report: Report) -> Iterator[str]:
         yield f"| {name:<{widths[0]}} | {value:<{widths[1]}} |"
 
 
-def _rows(report: Report) -> Iterator[tuple[str, str]]:
+def _rows(report: MachineReport) -> Iterator[tuple[str, str]]:
     ours = report.tokens_per_second
     plain = report.transformers_tokens_per_second
     yield from report.versions.items()

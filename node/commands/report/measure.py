@@ -12,7 +12,7 @@ from typing import Final
 import torch
 
 from murmura.node.commands.report import baseline
-from murmura.node.commands.report.figures import MemoryUse, Report
+from murmura.node.commands.report.figures import MachineReport, MemoryUse
 from murmura.node.commands.report.random_run import fitting_run, random_task
 from murmura.node.errors import ConfigError, NodeError, file_error
 from murmura.node.machine.host.config import NodeConfig
@@ -44,7 +44,7 @@ _COMPARED_LENGTHS: Final = (128, 80)
 """Short enough for a CPU with the largest model, and unequal, so that packing is tested."""
 
 
-def measure(config: NodeConfig, seconds: float, say: Callable[[str], None]) -> Report:
+def measure(config: NodeConfig, seconds: float, say: Callable[[str], None]) -> MachineReport:
     """Measure the first device of the settings. Raises NodeError.
 
     Args:
@@ -75,7 +75,7 @@ def measure(config: NodeConfig, seconds: float, say: Callable[[str], None]) -> R
 
 def _measure(
     run: RunSpec, device: str, machine: Memory, seconds: float, say: Callable[[str], None]
-) -> Report:
+) -> MachineReport:
     model = run.model.require(HuggingFaceSpec)
     (part,) = forecasts(run)
     say(f"training {model.parameters / 1e6:,.1f}M parameters on {devices.describe_device(device)}")
@@ -114,7 +114,7 @@ def _measure(
         run, network, batches(0), torch.device(device), seconds / 2, in_float16=in_float16
     )
     step_tokens = run.training.batch * model.context
-    return Report(
+    return MachineReport(
         versions=_versions(),
         **processor(),
         threads=torch.get_num_threads(),

@@ -18,7 +18,7 @@ from murmura.protocols.completion import (
     REQUEST,
     SERVICE,
     Barriers,
-    Report,
+    CompletionReport,
     models_differ,
     report_untrusted,
 )
@@ -55,7 +55,7 @@ class Completion:
         """Both barriers. This holds during the drain, when the mode no longer reports its end."""
         self._collected = ""
         """The hash of the model that was collected last."""
-        self._reports: dict[PeerID, Report] = {}
+        self._reports: dict[PeerID, CompletionReport] = {}
         self._barriers = self._new_barriers()
         self._endpoints = participation.run_endpoints(SHORT)
 
@@ -143,7 +143,9 @@ class Completion:
         self._is_collecting = False
         return await self._until(self._barriers.may_leave) and not self._has_other_result
 
-    async def _until(self, is_open: Callable[[float, Report, dict[PeerID, Report]], bool]) -> bool:
+    async def _until(
+        self, is_open: Callable[[float, CompletionReport, dict[PeerID, CompletionReport]], bool]
+    ) -> bool:
         has_told = False
         while self._may_end:
             await self._ask_members()
@@ -177,13 +179,13 @@ class Completion:
         config = self._machine.config
         return Barriers(config.finish_wait_s, trains=config.train)
 
-    def _report(self) -> Report:
+    def _report(self) -> CompletionReport:
         run = self._participation.membership.spec
         training = self._machine.services.find(TrainingService)
         is_active = self._is_active and self._participation.progress().waiting_for != HALTED
         is_training = self._machine.config.train and not self.is_finished
         is_replicating = training is not None and training.is_replicating()
-        return Report(
+        return CompletionReport(
             phase=run.phase_id if run else None,
             finished=self.is_finished,
             working=is_active and (is_training or is_replicating),
@@ -218,6 +220,6 @@ class Completion:
             if status.run == run.run_id:
                 is_at_end = (status.step or 0) >= run.training.steps
                 is_working = not is_at_end and status.state != LifecycleState.PAUSED
-                self._reports[peer] = Report(
+                self._reports[peer] = CompletionReport(
                     phase=run.phase_id, finished=is_at_end, working=is_working
                 )

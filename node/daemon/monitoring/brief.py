@@ -25,7 +25,7 @@ from murmura.node.machine.host.screen import Screen
 from murmura.node.machine.public_address import maps_port
 from murmura.node.machine.reachability.reaching import MAPPED_S
 from murmura.node.modes import info_of
-from murmura.node.stored.status_view.figures import Figures
+from murmura.node.stored.status_view.figures import ProgressFigures
 from murmura.node.stored.status_view.notices import further_text
 from murmura.node.stored.status_view.view import StatusView
 from murmura.protocols.addresses import is_open
@@ -101,7 +101,7 @@ class Brief:
         self.screen.say(f"The previous version is now in {_as_typed(path)}.")
 
     def result_lines(
-        self, figures: Figures, overfitting: Overfitting, saved_step: int | None = None
+        self, figures: ProgressFigures, overfitting: Overfitting, saved_step: int | None = None
     ) -> Iterator[str]:
         """Describe the model that the user gets."""
         run = overfitting.run
@@ -216,7 +216,7 @@ def _facts(view: StatusView) -> Iterator[str]:
         yield counted(figures.members or 1, "machine")
 
 
-def _loss_text(figures: Figures) -> str:
+def _loss_text(figures: ProgressFigures) -> str:
     if figures.validation_loss is not None:
         initial = "" if figures.initial_loss is None else f", from {figures.initial_loss:.3f}"
         return f" Validation loss: {figures.validation_loss:.3f}{initial}."

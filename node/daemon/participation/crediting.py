@@ -22,7 +22,7 @@ from murmura.node.stored.history.contributions import (
 from murmura.node.stored.lifetime import Work, totals, work_elsewhere, work_of
 from murmura.node.stored.run.siblings import read_siblings
 from murmura.protocols.contributions.ledger import LedgerState, Terms
-from murmura.protocols.contributions.report import REPORTED_MAX, Report, summarize
+from murmura.protocols.contributions.report import REPORTED_MAX, ContributionsReport, summarize
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.public import DetailedStatus
 from murmura.swarm.public_rpcs import DETAILED, STATUS
@@ -113,7 +113,7 @@ class Crediting:
         participation.ledger.rename(
             participation.names.known | {self._machine.peer_id: self._machine.config.name}
         )
-        participation.contributions = Report(
+        participation.contributions = ContributionsReport(
             name=self._machine.config.name,
             unit=unit_of(participation.run),
             entries=participation.ledger.entries()[:REPORTED_MAX],

@@ -21,7 +21,7 @@ from murmura.node.stored.run.membership import Membership
 from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.contributions.ledger import Ledger
-from murmura.protocols.contributions.report import Report
+from murmura.protocols.contributions.report import ContributionsReport
 from murmura.protocols.frames import Limits
 from murmura.protocols.health import Health
 from murmura.protocols.ids import PeerID, RunID
@@ -64,7 +64,7 @@ class Participation:
     curves: Curves = field(default_factory=Curves)
     timeline: Timeline = field(default_factory=Timeline)
     ledger: Ledger = field(default_factory=Ledger)
-    contributions: Report = field(default_factory=Report)
+    contributions: ContributionsReport = field(default_factory=ContributionsReport)
     """The ledger's table as of the last second, so that answering a request is cheap."""
 
     @property

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
-from murmura.node.stored.status_view.members import Members
+from murmura.node.stored.status_view.members import MembersView
 from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
 from murmura.node.stored.status_view.stages import Stage, paused_holder
 from murmura.protocols.lifecycle import LifecycleState
@@ -19,7 +19,7 @@ _GOOD: Final = ("training", "finished", *_BY_ROLE.values())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Activity:
+class ActivityView:
     word: str
     """`training`, `waiting`, `paused` and so on."""
     detail: str
@@ -60,7 +60,7 @@ def remote_activity(status: Status) -> str:
     return _BY_ROLE.get(status.get("role") or "", "active")
 
 
-def activity_of(report: Status, members: Members, stages: Sequence[Stage]) -> Activity:
+def activity_of(report: Status, members: MembersView, stages: Sequence[Stage]) -> ActivityView:
     section = section_of(report)
     state = report["life"]["state"]
     is_finished = bool(section.get("finished"))
@@ -75,7 +75,7 @@ def activity_of(report: Status, members: Members, stages: Sequence[Stage]) -> Ac
     )
     since = duration(report["life"]["since_seconds"])
     is_serving = state == LifecycleState.SERVING
-    return Activity(
+    return ActivityView(
         word=word,
         detail=f"; active for {since}" if is_serving else f" for {since}: {reason}",
         tone="bad" if not report["healthy"] else "good" if word in _GOOD else "idle",
@@ -93,7 +93,7 @@ def _has_started(state: str, section: Section) -> bool:
     return bool(section.get("up")) and step is not None and not is_loading
 
 
-def _awaited(report: Status, members: Members, missing: Sequence[str]) -> str:
+def _awaited(report: Status, members: MembersView, missing: Sequence[str]) -> str:
     section = section_of(report)
     if section.get("finished"):
         peers = service_of(report, "completion").get("awaited", ())

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from murmura.node.stored.status_view.members import Members
+from murmura.node.stored.status_view.members import MembersView
 from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
 from murmura.node.stored.status_view.stages import Stage, paused_holder
 from murmura.protocols.answers import Answers, general_text, pairs_text, score_text
@@ -51,7 +51,9 @@ def score_facts(answers: Answers) -> Iterator[Fact]:
         yield Fact("general knowledge", general_text(answers.general))
 
 
-def pipeline_facts(section: Section, members: Members, stages: Sequence[Stage]) -> Iterator[Fact]:
+def pipeline_facts(
+    section: Section, members: MembersView, stages: Sequence[Stage]
+) -> Iterator[Fact]:
     """Name the bottleneck. Timings no longer apply once a stage is missing."""
     if not (stages and (limit := section.get("bottleneck"))):
         return

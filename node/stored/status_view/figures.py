@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from murmura.node.stored.status_view.activity import Activity
-from murmura.node.stored.status_view.members import Members
+from murmura.node.stored.status_view.activity import ActivityView
+from murmura.node.stored.status_view.members import MembersView
 from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
 from murmura.protocols.shown import duration
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figures:
+class ProgressFigures:
     """A figure is None while it is unknown, and in a mode that lacks it."""
 
     step: int | None
@@ -52,7 +52,7 @@ def figure_text(value: float | None) -> str | None:
     return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.4g}"
 
 
-def figures_of(report: Status, members: Members, activity: Activity) -> Figures:
+def figures_of(report: Status, members: MembersView, activity: ActivityView) -> ProgressFigures:
     section = section_of(report)
     count = section.get("peers")
     present = {members.own_id, *(each.peer_id for each in members.others if each.takes_part)}
@@ -60,7 +60,7 @@ def figures_of(report: Status, members: Members, activity: Activity) -> Figures:
         count = min(count, len(present))
     rates = {} if activity.word == "waiting" else section
     final_step = service_of(report, "delivery").get("final_step")  # its model may not be loaded
-    return Figures(
+    return ProgressFigures(
         step=section.get("step", final_step),
         steps=section.get("steps", final_step),
         loss=section.get("loss"),
@@ -87,7 +87,7 @@ def _validation_step(history: Section | None) -> int | None:
     return int(points[-1][0]) if points else None
 
 
-def tiles_of(figures: Figures, activity: Activity) -> Iterator[Tile]:
+def tiles_of(figures: ProgressFigures, activity: ActivityView) -> Iterator[Tile]:
     step = figure_text(figures.step)
     rate = figures.run_samples_per_second or figures.samples_per_second
     yield Tile("step", f"{step} of {figures.steps:,}" if step and figures.steps else step)

@@ -19,7 +19,7 @@ _COMMAND_OR_SHORT_ID: Final = re.compile(r"`[^`]*`|\b\w{8}\b")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Member:
+class MemberView:
     peer_id: str
     label: str
     """The name, with remarks such as `(paused)`."""
@@ -40,9 +40,9 @@ class Away:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Members:
+class MembersView:
     own_id: str
-    others: tuple[Member, ...]
+    others: tuple[MemberView, ...]
     absent: tuple[str, ...]
     """The IDs of peers that have left or died. A mode may list them for minutes."""
     names: dict[str, str]
@@ -69,7 +69,7 @@ def by_name(peers: Iterable[str], names: Mapping[str, str]) -> list[str]:
     return sorted(peers, key=lambda peer: (peer not in names, names.get(peer, ""), peer))
 
 
-def members_of(report: Status) -> Members:
+def members_of(report: Status) -> MembersView:
     own_id = report["node"]["peer_id"]
     names = _names(report)
     presence = service_of(report, "presence")
@@ -77,12 +77,12 @@ def members_of(report: Status) -> Members:
     reports = {row["peer_id"]: row for row in presence.get("reports", ())}
     listed = {row["peer_id"] for row in section_of(report).get("members", ())}
 
-    def member(peer: str) -> Member:
+    def member(peer: str) -> MemberView:
         reported = reports.get(peer, {})
         pause = _pause(reported)
         remarks = [pause] if pause else []
         remarks += ["relayed"] if peer in report["network"].get("relayed_peers", ()) else []
-        return Member(
+        return MemberView(
             peer_id=peer,
             label=name_of(peer, names) + (f" ({', '.join(remarks)})" if remarks else ""),
             takes_part=peer in listed and not pause,
@@ -93,7 +93,7 @@ def members_of(report: Status) -> Members:
     others = tuple(map(member, by_name({*listed, *reports} - {own_id, *absent}, names)))
     summary = ", ".join([names[own_id], *_company(report, others), *_skew(report)])
     away = tuple(_away(row, names) for row in presence.get("last_contacts", ()))
-    return Members(
+    return MembersView(
         own_id=own_id, others=others, absent=absent, names=names, summary=summary, away=away
     )
 
@@ -127,7 +127,7 @@ def _names(report: Status) -> dict[str, str]:
     }
 
 
-def _company(report: Status, others: tuple[Member, ...]) -> list[str]:
+def _company(report: Status, others: tuple[MemberView, ...]) -> list[str]:
     network = report["network"]
     presence = service_of(report, "presence")
     if presence.get("others_left") and not others:

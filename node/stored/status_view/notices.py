@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Final, Literal
 
-from murmura.node.stored.status_view.members import Away, Members
+from murmura.node.stored.status_view.members import Away, MembersView
 from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
 from murmura.protocols.reach import NO_WAY_IN
 from murmura.protocols.shown import counted, listed
@@ -29,7 +29,7 @@ def problems_of(report: Status) -> list[str]:
     return [" ".join(reason.split()) for reason in report["unhealthy_reasons"]]
 
 
-def notices_of(report: Status, members: Members) -> Iterator[Notice]:
+def notices_of(report: Status, members: MembersView) -> Iterator[Notice]:
     for problem in report["unhealthy_reasons"]:
         yield Notice("problem", members.named(problem))
     is_settled = report["network"]["peers"] or service_of(report, "presence").get("others_left")
@@ -59,7 +59,7 @@ def abridged(notices: Iterable[Notice], most: int) -> Iterator[Notice]:
         yield from found
 
 
-def further_text(members: Members) -> str:
+def further_text(members: MembersView) -> str:
     """Tell an inviter who may have trained on without it."""
     if members.others or not (
         labels := [each.label for each in members.away if each.may_be_further]
@@ -93,7 +93,7 @@ def _warnings(report: Status) -> Iterator[str | None]:
         )
 
 
-def _suspect(row: Section, members: Members) -> str:
+def _suspect(row: Section, members: MembersView) -> str:
     """A suspect keeps its full ID, because it may have taken another member's name."""
     peer = row["peer_id"]
     who = f"{members.names[peer]} ({peer})" if peer in members.names else peer

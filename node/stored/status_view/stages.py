@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from murmura.node.stored.status_view.members import Members
+from murmura.node.stored.status_view.members import MembersView
 from murmura.node.stored.status_view.sections import Section
 
 
@@ -27,7 +27,7 @@ class Stage:
     is_bottleneck: bool
 
 
-def stages_of(section: Section, members: Members) -> Iterator[Stage]:
+def stages_of(section: Section, members: MembersView) -> Iterator[Stage]:
     """Yield the stages of a pipeline, and nothing for other modes."""
     for number in range(len(section.get("members_by_stage", ()))):
         row = section["stages"][number] if section.get("stages") else None
@@ -47,7 +47,7 @@ def stages_of(section: Section, members: Members) -> Iterator[Stage]:
         )
 
 
-def paused_holder(section: Section, members: Members) -> str:
+def paused_holder(section: Section, members: MembersView) -> str:
     """Describe the holder of a missing stage, if it is paused. The mode takes it for lost."""
     limit = section.get("bottleneck") or {}
     if limit.get("kind") == "missing_host":

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, fields
 
-from murmura.node.stored.status_view.activity import Activity, activity_of
+from murmura.node.stored.status_view.activity import ActivityView, activity_of
 from murmura.node.stored.status_view.contributions import contributions_text
 from murmura.node.stored.status_view.facts import (
     Fact,
@@ -14,9 +14,9 @@ from murmura.node.stored.status_view.facts import (
     score_facts,
     work_facts,
 )
-from murmura.node.stored.status_view.figures import Figures, Tile, figures_of, tiles_of
+from murmura.node.stored.status_view.figures import ProgressFigures, Tile, figures_of, tiles_of
 from murmura.node.stored.status_view.lending import actions_of, lending_facts, lifetime_text
-from murmura.node.stored.status_view.members import Members, members_of
+from murmura.node.stored.status_view.members import MembersView, members_of
 from murmura.node.stored.status_view.notices import Notice, notices_of, problems_of
 from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
 from murmura.node.stored.status_view.stages import Stage, stages_of
@@ -27,7 +27,7 @@ from murmura.swarm.hosting.progress import TaskProgress
 
 
 @dataclass(frozen=True, slots=True)
-class Sample:
+class SampleView:
     """A text that the model has written."""
 
     prefix: str
@@ -45,17 +45,17 @@ class StatusView:
     mode: str
     sources: tuple[Fact, ...]
     """The model and the data."""
-    activity: Activity
+    activity: ActivityView
     notices: tuple[Notice, ...]
-    figures: Figures
+    figures: ProgressFigures
     tiles: tuple[Tile, ...]
-    members: Members
+    members: MembersView
     computing: str
     """The position within a long step."""
     answers: str
     scores: tuple[Fact, ...]
     """The parts of `answers`."""
-    samples: tuple[Sample, ...]
+    samples: tuple[SampleView, ...]
     work: tuple[Fact, ...]
     stages: tuple[Stage, ...]
     findings: tuple[Fact, ...]
@@ -94,7 +94,7 @@ def view_of(status: Status) -> StatusView:
         answers=score and f"{score}; `murmura eval --limit 0` asks all rows",
         scores=tuple(score_facts(answers)),
         samples=tuple(
-            Sample(prefix, item["step"], item["prompt"], item["text"])
+            SampleView(prefix, item["step"], item["prompt"], item["text"])
             for prefix, item in samples_of(section)
         ),
         work=tuple(work_facts(report)),

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from murmura.protocols.collective.plan import Plan, Report
+from murmura.protocols.collective.plan import Plan, WorkReport
 
 _ROUNDS_MIN: Final = 2
 _ROUNDS_MAX: Final = 6
@@ -29,7 +29,7 @@ class Deliveries:
         self._rounds: dict[bytes, deque[_Work]] = {}
         self._totals: dict[bytes, _Work] = {}
 
-    def record(self, plan: Plan, reports: Mapping[bytes, Report], seconds: float) -> None:
+    def record(self, plan: Plan, reports: Mapping[bytes, WorkReport], seconds: float) -> None:
         """Add a round. A member's first one is left out, because its speed was unknown."""
         shares = [share for share in plan.shares if share.name in reports and share.age]
         self._rounds = {s.name: self._rounds.get(s.name, deque(maxlen=_ROUNDS_MAX)) for s in shares}

@@ -7,7 +7,7 @@ import statistics
 from collections import deque
 from typing import Final
 
-from murmura.protocols.collective.plan import SECONDS_MAX, Report
+from murmura.protocols.collective.plan import SECONDS_MAX, WorkReport
 from murmura.protocols.collective.recipe import Cost
 
 _RECENT_STEPS: Final = 32
@@ -96,11 +96,11 @@ class LocalWork:
             statistics.median_low([step.overhead_s for step in self._steps] or [0.0]),
         )
 
-    def submit(self, *, joining: bool) -> Report:
+    def submit(self, *, joining: bool) -> WorkReport:
         self.submitted = self.samples
         cost = self.cost
         linked = len(self._links_s) > 1  # the first round includes connecting
-        return Report(
+        return WorkReport(
             samples=self.samples,
             backlog=self.backlog,
             sample_s=cost.sample_s,

@@ -53,7 +53,7 @@ from murmura.protocols.collective.plan import (
     CONFIRMED_MAX,
     OuterRates,
     Plan,
-    Report,
+    WorkReport,
     member_name,
     report_of,
     to_bytes,
@@ -105,7 +105,7 @@ class AdaptivePlanning:
         self._timing = Timing(state, assignment, roster, membership)
         self._verifier = Verifier(assignment.name, assignment.budget, state.options.rng)
         self.seating = Seating(state, assignment, roster)
-        self._reports: dict[bytes, Report] = {}
+        self._reports: dict[bytes, WorkReport] = {}
         self._check: SpotCheck | None = None
         self._outcome: tuple[OuterRates, Plan] | None = None
         """The outer rates and next plan of the mean that has arrived."""

@@ -11,7 +11,7 @@ from murmura.protocols.collective.adaptive.assignment import Assignment
 from murmura.protocols.collective.adaptive.census import polls_apart_s
 from murmura.protocols.collective.events import MeanArrived
 from murmura.protocols.collective.messages import RoundBegins
-from murmura.protocols.collective.plan import Report, member_name
+from murmura.protocols.collective.plan import WorkReport, member_name
 from murmura.protocols.collective.progress import CHECK_S
 from murmura.protocols.collective.state import PeerState
 from murmura.protocols.ids import PeerID
@@ -66,7 +66,7 @@ class Roster:
         if lineage_hash == self._assignment.fragment.lineage_hash:
             self.activity.resumed(peer)
 
-    def note_empty_reports(self, event: MeanArrived, reports: Mapping[bytes, Report]) -> None:
+    def note_empty_reports(self, event: MeanArrived, reports: Mapping[bytes, WorkReport]) -> None:
         """A member that has trained none of its samples lacks them, and is not waited for again."""
         for peer in event.group:
             report = reports[member_name(peer)]

@@ -6,7 +6,7 @@
 | unproven | its holder passes a speed test (`speed_tests`), and delivers more than the lender did |
 | proven | either ceases to be true. A loan that stays unproven is recalled |
 
-Lending, testing and recalling need the votes of a majority. A vote is a hash in `Report.confirmed`, so the
+Lending, testing and recalling need the votes of a majority. A vote is a hash in `WorkReport.confirmed`, so the
 group agrees on it with the mean. It changes no plan: earlier releases see a member leave and a peer
 join. Few loans are unproven at a time, and each failure delays the next one for longer.
 """
@@ -26,7 +26,7 @@ from murmura.protocols.collective.adaptive.deliveries import Deliveries
 from murmura.protocols.collective.adaptive.offers import Offers
 from murmura.protocols.collective.adaptive.roster import Roster
 from murmura.protocols.collective.events import AskSpeed, SpeedTested
-from murmura.protocols.collective.plan import Plan, Report, member_name
+from murmura.protocols.collective.plan import Plan, WorkReport, member_name
 from murmura.protocols.collective.progress import CHECK_S
 from murmura.protocols.collective.speed_tests import SpeedTest, speed_test
 from murmura.protocols.collective.state import PeerState
@@ -199,7 +199,7 @@ class Seating:
 
     # --- a new plan ---
 
-    def averaged(self, ended: Plan, reports: Mapping[bytes, Report]) -> None:
+    def averaged(self, ended: Plan, reports: Mapping[bytes, WorkReport]) -> None:
         """Follow the plan that has replaced `ended`, and carry out what its members voted for."""
         if self.test is None:  # it takes the members' time
             self._deliveries.record(ended, reports, self._state.now_s - self._assignment.planned_s)
@@ -330,7 +330,7 @@ class Seating:
         self.offers.draw(reserve, self._assignment.fragment.lineage_hash)
 
 
-def _carried(plan: Plan, reports: Mapping[bytes, Report]) -> set[bytes]:
+def _carried(plan: Plan, reports: Mapping[bytes, WorkReport]) -> set[bytes]:
     """Absent members count against a motion, so leaving some out of a group creates no majority."""
     voters = (reports[share.name] for share in plan.shares if share.name in reports)
     counts = Counter(vote for report in voters for vote in set(report.confirmed))

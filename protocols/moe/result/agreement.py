@@ -21,7 +21,7 @@ from collections.abc import Collection, Mapping
 from typing import Final, Literal
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.moe.result.messages import FinalName, Report
+from murmura.protocols.moe.result.messages import FinalName, ResultReport
 
 STALLED_S: Final = 60.0
 """A trainer that makes no step for this long is no longer waited for."""
@@ -50,8 +50,8 @@ class Agreement:
     def decide(
         self,
         now_s: float,
-        own: Report,
-        members: Mapping[PeerID, Report],
+        own: ResultReport,
+        members: Mapping[PeerID, ResultReport],
         *,
         can_seal: bool,
         refused: Collection[PeerID] = (),
@@ -80,12 +80,12 @@ class Agreement:
         turn = sum(r.is_done and peer < self._me for peer, r in members.items())
         return "seal" if now_s >= self._ready_s + turn * self._turn_s else None
 
-    def held(self, members: Mapping[PeerID, Report]) -> Counter[FinalName]:
+    def held(self, members: Mapping[PeerID, ResultReport]) -> Counter[FinalName]:
         """Count the holders of each model."""
         names = (report.final for report in members.values())
         return Counter(sorted(name for name in names if name and name not in self.given_up))
 
-    def _count_training(self, now_s: float, reports: Mapping[PeerID, Report]) -> int:
+    def _count_training(self, now_s: float, reports: Mapping[PeerID, ResultReport]) -> int:
         advanced = {}
         for peer, report in reports.items():
             if report.step is not None and not report.is_done and report.final is None:

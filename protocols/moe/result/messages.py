@@ -2,7 +2,7 @@
 
 | request | reply |
 |---|---|
-| Report | Report |
+| ResultReport | ResultReport |
 | NotesWanted | Notes |
 | FinalWanted | FinalModel |
 | Deposit | Deposited |
@@ -48,7 +48,7 @@ class FinalModel:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
+class ResultReport:
     """A member's own state."""
 
     revision: Annotated[bytes, Size(0, 64)] = b""
@@ -124,11 +124,13 @@ class Deposited:
     is_stored: bool
 
 
-Message: TypeAlias = Report | NotesWanted | Notes | FinalWanted | FinalModel | Deposit | Deposited
+Message: TypeAlias = (
+    ResultReport | NotesWanted | Notes | FinalWanted | FinalModel | Deposit | Deposited
+)
 _CODEC: Final = Tagged[Message](
     "member message",
     {
-        "report": Report,
+        "report": ResultReport,
         "notes-wanted": NotesWanted,
         "notes": Notes,
         "final-wanted": FinalWanted,

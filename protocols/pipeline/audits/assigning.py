@@ -8,10 +8,10 @@ from typing import Final, cast, get_args
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.audits.messages import (
+    FindingsReport,
     Job,
     Obstacle,
     Outcome,
-    Report,
     StageAudit,
     Subject,
 )
@@ -38,7 +38,7 @@ class Auditors:
     """The members that take part in audits, at one moment."""
 
     view: View
-    reports: Mapping[PeerID, Report]
+    reports: Mapping[PeerID, FindingsReport]
     weights: Mapping[PeerID, Collection[int]]
     """The stages whose pretrained weights each needs from no other member."""
 

@@ -42,9 +42,9 @@ from murmura.protocols.pipeline.audits.events import (
 from murmura.protocols.pipeline.audits.messages import (
     FINDINGS_MAX,
     Finding,
+    FindingsReport,
     Job,
     Outcome,
-    Report,
     StageAudit,
     Subject,
 )
@@ -104,7 +104,7 @@ class Audits:
         """Those in force."""
         self.jobs: tuple[Job, ...] = ()
         self.is_settled = False
-        """See `Report`."""
+        """See `FindingsReport`."""
         self._me = me
         self._settings = settings
         self._excludes = excludes
@@ -117,8 +117,8 @@ class Audits:
         self._examining: Subject | None = None
         self._results: dict[Subject, tuple[float, Finding]] = {}
         self._contradictions: Counter[PeerID] = Counter()
-        self._heard: dict[PeerID, tuple[float, Report]] = {}
-        self._told: dict[PeerID, tuple[float, tuple[Report, Repeat | None]]] = {}
+        self._heard: dict[PeerID, tuple[float, FindingsReport]] = {}
+        self._told: dict[PeerID, tuple[float, tuple[FindingsReport, Repeat | None]]] = {}
         self._have_settled: dict[PeerID, bool] = {}
         """By the members' accounts of the last step. Releases before 0.11 send none."""
         self._finished_s = self._interrupted_s = math.inf
@@ -166,11 +166,13 @@ class Audits:
         )
 
     @property
-    def report(self) -> Report:
+    def report(self) -> FindingsReport:
         situation = self.situation
         findings = [*self.disputes.own_findings(self._me, situation.unix_s, situation.record)]
         findings += [finding for _, finding in self._results.values()]
-        report = Report(term=self._term, findings=tuple(dict.fromkeys(findings))[:FINDINGS_MAX])
+        report = FindingsReport(
+            term=self._term, findings=tuple(dict.fromkeys(findings))[:FINDINGS_MAX]
+        )
         if not self._leads:
             return report
         return replace(report, stages=self.stages, jobs=self.jobs, settled=self.is_settled)
@@ -226,7 +228,7 @@ class Audits:
         self._finished_s = self._interrupted_s = math.inf
         self.is_settled = False
 
-    def _hear(self, now_s: float, peer: PeerID, report: Report) -> None:
+    def _hear(self, now_s: float, peer: PeerID, report: FindingsReport) -> None:
         record = self.situation.record
         if peer not in record.view or self.is_suspended(peer):
             return
@@ -291,7 +293,7 @@ class Audits:
         return self.situation.takes_part and self.situation.leader == self._me
 
     @property
-    def _leaders_report(self) -> Report | None:
+    def _leaders_report(self) -> FindingsReport | None:
         _, report = self._heard.get(self.situation.leader, (0.0, None))
         return report if report and report.term == self._term else None
 

@@ -81,7 +81,7 @@ class StageAudit:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
+class FindingsReport:
     """A cast to all members, after each change and periodically. Non-members ask for it."""
 
     term: Natural

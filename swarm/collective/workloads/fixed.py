@@ -14,7 +14,7 @@ from murmura.protocols.collective import claims
 from murmura.protocols.collective.events import BeginRound, TrainStep
 from murmura.protocols.collective.fixed import fixed_collective
 from murmura.protocols.collective.fragments import Schedule
-from murmura.protocols.collective.plan import Report, report_of, to_bytes
+from murmura.protocols.collective.plan import WorkReport, report_of, to_bytes
 from murmura.protocols.collective.state import PeerOptions
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.quota import Quota
@@ -81,7 +81,7 @@ class QuotaWorkload(FixedWorkload):
 
     def described(self, wanted: BeginRound) -> BeginRound:
         steps = self.core.state.fragments[wanted.fragment].submitted
-        report = Report(samples=self._samples_in_last(steps))
+        report = WorkReport(samples=self._samples_in_last(steps))
         return replace(wanted, weight=wanted.weight * self._quota.weight, note=to_bytes(report))
 
     def _samples_in_last(self, count: int) -> int:

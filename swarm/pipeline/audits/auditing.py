@@ -23,7 +23,7 @@ from murmura.protocols.pipeline.audits.events import (
     Situation,
     StepChosen,
 )
-from murmura.protocols.pipeline.audits.messages import Report
+from murmura.protocols.pipeline.audits.messages import FindingsReport
 from murmura.protocols.pipeline.copies.events import AuditNeeds
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.calls import Incoming
@@ -46,7 +46,7 @@ log = logging.getLogger(__name__)
 _LOOK_S: Final = 1.0
 _ASKED_MAX: Final = 4
 _MEMORY_BYTES_MIN: Final = 16 << 20
-_REPORT: Final = plain(Report).or_none()
+_REPORT: Final = plain(FindingsReport).or_none()
 AUDITS: Final = Rpc(
     "audits",
     _REPORT,
@@ -300,7 +300,9 @@ class Auditing:
         return AUDITS.limits if self._peer.knows(peer) else SHORT
 
     @AUDITS.handler
-    async def _answer(self, incoming: Incoming, report: Report | None) -> Report | None:
+    async def _answer(
+        self, incoming: Incoming, report: FindingsReport | None
+    ) -> FindingsReport | None:
         if report is None:
             return self.core.report if self.core and self._copying else None
         self.observe()

@@ -10,14 +10,14 @@ import torch
 
 from murmura.node.commands.demo.scenarios.collective.attacked import (
     PEERS,
-    Figures,
+    AttackedCollectiveFigures,
     _broken_bounds,
     _plan,
     _summary,
 )
 from murmura.node.commands.demo.scenarios.collective.attacker import HABITS
 
-GOOD = Figures(
+GOOD = AttackedCollectiveFigures(
     peers=PEERS,
     attackers=3,
     attackers_banned=3,

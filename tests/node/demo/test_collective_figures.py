@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from murmura.node.commands.demo.scenarios.collective.cluster import CollectiveSnapshot, view
-from murmura.node.commands.demo.scenarios.collective.figures import Figures, broken_bounds
+from murmura.node.commands.demo.scenarios.collective.figures import CollectiveFigures, broken_bounds
 from murmura.node.commands.demo.scenarios.collective.plan import make_plan
 
-GOOD = Figures(
+GOOD = CollectiveFigures(
     peers=4,
     peers_killed=1,
     peers_joined_late=1,

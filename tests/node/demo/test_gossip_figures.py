@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from murmura.node.commands.demo.scenarios.gossip.figures import Figures, broken_bounds
+from murmura.node.commands.demo.scenarios.gossip.figures import GossipFigures, broken_bounds
 
-GOOD = Figures(
+GOOD = GossipFigures(
     peers=8,
     peers_killed=1,
     peers_joined_late=1,

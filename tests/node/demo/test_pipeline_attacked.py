@@ -8,12 +8,15 @@ from typing import Any
 import pytest
 import torch
 
-from murmura.node.commands.demo.scenarios.pipeline.attacked import Figures, broken_bounds
+from murmura.node.commands.demo.scenarios.pipeline.attacked import (
+    AttackedPipelineFigures,
+    broken_bounds,
+)
 from murmura.node.commands.demo.scenarios.pipeline.attacker import compute_wrongly
 from murmura.swarm.pipeline.stage.model import HostedStage
 from testkit.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 
-GOOD = Figures(
+GOOD = AttackedPipelineFigures(
     nodes=7,
     attackers=1,
     attackers_removed=1,

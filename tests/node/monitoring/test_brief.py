@@ -4,7 +4,7 @@ from pathlib import Path
 from unittest import mock
 
 from murmura.node.daemon.monitoring.brief import Brief
-from murmura.node.stored.status_view.figures import Figures
+from murmura.node.stored.status_view.figures import ProgressFigures
 from murmura.protocols.answers import Answers, GeneralScore, Score
 from murmura.protocols.run.overfitting import Overfitting
 from murmura.protocols.validation import ValidationHistory
@@ -16,7 +16,7 @@ def closing(*, lost=0, rows=20, invites=True, rehearsal=False):
     general = GeneralScore(20, 15, 15 - lost, lost)
     answers = Answers(9, Score(2, 2, 99), Score(20, 18, rows, right_before=1), general)
     brief = Brief(screen=None, greets=True, invites=invites, export=Path.cwd() / "tuned")
-    figures = mock.Mock(Figures, validation_loss=None, loss=None)
+    figures = mock.Mock(ProgressFigures, validation_loss=None, loss=None)
     return list(brief.result_lines(figures, Overfitting(run, ValidationHistory(), answers)))
 
 

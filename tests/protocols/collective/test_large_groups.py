@@ -9,7 +9,7 @@ import pytest
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.drafting import draft_run
 from murmura.protocols.collective.length import length_advice
-from murmura.protocols.collective.plan import Report, member_name
+from murmura.protocols.collective.plan import WorkReport, member_name
 from murmura.protocols.collective.planner import first_plan, next_plan
 from murmura.protocols.collective.recipe import RECIPES, outer_rates
 from murmura.protocols.collective.settings import budget_of
@@ -31,7 +31,7 @@ def rounds_of(run, peers):
     while plan.version < budget.steps:
         done = {share.name: share.target for share in plan.shares}
         reports = {
-            name: Report(samples=done.get(name, 0), sample_s=0.1, link_s=5.0, best_link_s=5.0)
+            name: WorkReport(samples=done.get(name, 0), sample_s=0.1, link_s=5.0, best_link_s=5.0)
             for name in (member_name(bytes([n])) for n in range(peers))
         }
         rates, plan = next_plan(budget, plan, plan.version, reports)

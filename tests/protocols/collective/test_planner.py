@@ -12,9 +12,9 @@ from murmura.protocols.collective.plan import (
     SECONDS_MAX,
     STRETCH_MAX,
     Plan,
-    Report,
     Share,
     Standby,
+    WorkReport,
     from_bytes_untrusted,
     member_name,
     to_bytes,
@@ -58,7 +58,7 @@ def random_plan(rng, budget, names):
 
 
 def random_report(rng):
-    return Report(
+    return WorkReport(
         joining=rng.random() < 0.5,
         **counts(rng, "samples", "backlog"),
         **times(rng, "sample_s", "overhead_s", "link_s", "best_link_s"),
@@ -92,7 +92,7 @@ def test_any_reports_give_a_valid_plan_in_any_order(seeds):
 @pytest.mark.parametrize("seconds", [math.nan, math.inf, -1.0])
 def test_a_report_with_an_impossible_time_is_refused(seconds):
     with pytest.raises(RemoteProtocolError):
-        from_bytes_untrusted(Report, to_bytes(Report(sample_s=seconds)))
+        from_bytes_untrusted(WorkReport, to_bytes(WorkReport(sample_s=seconds)))
 
 
 @pytest.mark.parametrize(
@@ -100,17 +100,17 @@ def test_a_report_with_an_impossible_time_is_refused(seconds):
 )
 def test_a_plan_that_does_not_fit_the_run_is_refused(change):
     budget = Budget(100, 8, RECIPES["pretraining"])
-    _, plan = next_plan(budget, first_plan(budget), 1, {NAMES[0]: Report()})
+    _, plan = next_plan(budget, first_plan(budget), 1, {NAMES[0]: WorkReport()})
     with pytest.raises(RemoteProtocolError):
         check_plan_untrusted(budget, replace(plan, **change), 1)
 
 
 def test_a_peer_that_withholds_its_link_time_still_goes_on_standby():
     budget, (honest, slow) = Budget(1000, 8, RECIPES["pretraining"]), NAMES[:2]
-    reports = {honest: Report(samples=8, sample_s=0.1, link_s=0.1, best_link_s=0.1)}
+    reports = {honest: WorkReport(samples=8, sample_s=0.1, link_s=0.1, best_link_s=0.1)}
     _, plan = next_plan(budget, first_plan(budget), 1, reports)
     for _ in range(3):
-        _, plan = next_plan(budget, plan, plan.version, reports | {slow: Report(sample_s=1e6)})
+        _, plan = next_plan(budget, plan, plan.version, reports | {slow: WorkReport(sample_s=1e6)})
     assert [item.name for item in plan.standby] == [slow]
     assert plan.round_s < 60
 
@@ -121,7 +121,7 @@ def test_a_peer_that_withholds_its_link_time_still_goes_on_standby():
 def test_a_lone_peer_with_a_large_model_gets_long_rounds(members, alone_s, round_s):
     budget = Budget(100_000, 8, RECIPES["pretraining"])
     plan = Plan(version=10_001, done=80_000, cursor=80_008)
-    reports = dict.fromkeys(NAMES[:members], Report(sample_s=0.125))
+    reports = dict.fromkeys(NAMES[:members], WorkReport(sample_s=0.125))
     _, planned = next_plan(budget, plan, plan.version, reports, alone_s=alone_s)
     if round_s:
         assert planned.round_s == pytest.approx(round_s)

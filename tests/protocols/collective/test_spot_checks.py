@@ -10,8 +10,8 @@ from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective.plan import (
     CONFIRMED_MAX,
     Plan,
-    Report,
     Share,
+    WorkReport,
     from_bytes_untrusted,
     member_name,
     report_of,
@@ -29,7 +29,7 @@ BUDGET = Budget(100_000, 8, RECIPES["pretraining"])
 
 def advanced(plan, confirming=SLOW, *, absent=(), samples=1 << 40, budget=BUDGET):
     """Return the next plan. The fast member claims 500 times the others' speed."""
-    slow = Report(samples=1 << 40, sample_s=1.0, link_s=0.5, best_link_s=0.5)
+    slow = WorkReport(samples=1 << 40, sample_s=1.0, link_s=0.5, best_link_s=0.5)
     reports = {
         name: replace(slow, confirmed=(FAST,) if name in confirming else ())
         for name in SLOW
@@ -77,7 +77,9 @@ def test_a_boost_survives_a_checkpoint_and_an_amendment_but_stays_revocable():
 
 def test_a_boost_puts_no_majority_on_standby():
     reports = {
-        name: Report(samples=1 << 40, sample_s=1.0, link_s=60, best_link_s=60, confirmed=(FAST,))
+        name: WorkReport(
+            samples=1 << 40, sample_s=1.0, link_s=60, best_link_s=60, confirmed=(FAST,)
+        )
         for name in (*SLOW, FAST)
     }
     reports[FAST] = replace(reports[FAST], sample_s=1e-4)
@@ -90,15 +92,15 @@ def test_a_boost_puts_no_majority_on_standby():
 
 
 def test_without_spot_checks_the_encodings_are_those_of_earlier_releases():
-    assert b"confirmed" not in to_bytes(Report())
+    assert b"confirmed" not in to_bytes(WorkReport())
     assert b"boost" not in to_bytes(advanced(after(1), confirming=()))
     note = msgpack.packb({"samples": 5, "confirmed": []})
     assert report_of(note).samples == 5
-    assert report_of(note, spot_checks=False) == Report()
+    assert report_of(note, spot_checks=False) == WorkReport()
 
 
 def test_the_longest_report_fits_into_a_note():
-    report = Report(samples=1 << 56, backlog=1 << 56, confirmed=(FAST,) * CONFIRMED_MAX)
+    report = WorkReport(samples=1 << 56, backlog=1 << 56, confirmed=(FAST,) * CONFIRMED_MAX)
     decode(Member, encode(Member(peer(0), 1.0, 0.0, to_bytes(report))))
 
 
@@ -112,8 +114,8 @@ def plan_at(start, count, backlog=0):
 )
 def test_a_check_pairs_each_known_claimed_sample_with_an_unassigned_one(start, claimed):
     verifier = Verifier(SLOW[0], BUDGET, random.Random(0))
-    verifier.choose(plan_at(100, 20), {FAST: Report(samples=10)})
-    check = verifier.choose(plan_at(start, 20, backlog=10), {FAST: Report(samples=15)})
+    verifier.choose(plan_at(100, 20), {FAST: WorkReport(samples=10)})
+    check = verifier.choose(plan_at(start, 20, backlog=10), {FAST: WorkReport(samples=15)})
     ours, unassigned = map(sorted, zip(*check.pairs, strict=True))
     assert ours == list(claimed)
     assert unassigned == list(range(start + 20, start + 20 + len(claimed)))
@@ -125,7 +127,7 @@ def test_how_many_of_a_thousand_first_tests_confirm(win_rate, expected):
     for _ in range(1000):
         verifier, is_open = Verifier(SLOW[0], BUDGET, rng), True
         while is_open:
-            check = verifier.choose(plan, {FAST: Report(samples=100)})
+            check = verifier.choose(plan, {FAST: WorkReport(samples=100)})
             wins = check.until_decided(rng.random() < win_rate for _ in check.pairs)
             verifier.checked(check, wins)
             is_open = check.bounds[0] < check.score_after(wins) < check.bounds[1]

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective import claims
-from murmura.protocols.collective.plan import Plan, Report, Share, member_name, to_bytes
+from murmura.protocols.collective.plan import Plan, Share, WorkReport, member_name, to_bytes
 from murmura.protocols.collective.planner import next_plan
 from murmura.protocols.collective.recipe import RECIPES, Budget
 from murmura.protocols.collective.trust import (
@@ -117,7 +117,7 @@ def test_new_identities_displace_no_suspension():
 
 
 def test_a_weight_is_at_most_the_work_that_was_possible():
-    liar = Member(peer(1), 1e6, 0.0, to_bytes(Report(samples=1 << 50)))
+    liar = Member(peer(1), 1e6, 0.0, to_bytes(WorkReport(samples=1 << 50)))
     share = Share(name=member_name(peer(1)), batch=2, target=16, start=0, count=18, backlog=2)
     plan = Plan(version=9, done=8, cursor=26, shares=(share,))
     assert claims.by_steps(30, liar).weight == claims.by_quota(30, 8, liar).weight == 30
@@ -129,7 +129,7 @@ def test_a_weight_is_at_most_the_work_that_was_possible():
 def test_claimed_speed_puts_no_majority_on_standby(liar):
     budget, plan = Budget(160, 8, RECIPES["pretraining"]), Plan(version=1, done=0, cursor=8)
     reports = {
-        member_name(peer(n)): Report(
+        member_name(peer(n)): WorkReport(
             samples=99, sample_s=1e-9 if n == liar else 0.05, link_s=0.3, best_link_s=0.3
         )
         for n in range(4)

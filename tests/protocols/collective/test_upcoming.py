@@ -2,7 +2,7 @@
 
 import itertools
 
-from murmura.protocols.collective.plan import Report, member_name
+from murmura.protocols.collective.plan import WorkReport, member_name
 from murmura.protocols.collective.planner import first_plan, next_plan
 from murmura.protocols.collective.recipe import RECIPES, Budget
 from murmura.protocols.collective.upcoming import upcoming
@@ -15,7 +15,7 @@ def plans():
     plan = first_plan(BUDGET)
     while plan.version < BUDGET.steps:
         counts = {share.name: share.count for share in plan.shares}
-        reports = {name: Report(samples=counts.get(name, 8), sample_s=0.04) for name in NAMES}
+        reports = {name: WorkReport(samples=counts.get(name, 8), sample_s=0.04) for name in NAMES}
         plan = next_plan(BUDGET, plan, plan.version, reports)[1]
         yield plan
 

@@ -3,7 +3,7 @@
 from murmura.protocols.gossip.events import PushAnswered, PushModel
 from murmura.protocols.gossip.messages import PushAnswer
 from murmura.protocols.gossip.neighbourhood import Neighbourhood
-from murmura.protocols.gossip.pushes import PeerStatus, Pushes
+from murmura.protocols.gossip.pushes import ModelProgress, Pushes
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.gossip.topology import Topology
 from testkit.protocols.gossip.peers import LAYOUT, QUARTERS, Driven, peer
@@ -15,7 +15,7 @@ def pushing(link_share):
     pushes = Pushes(neighbourhood, LAYOUT, link_share)
     assert pushes.has_room(0.0)
     pushes.owe_all()
-    return pushes, pushes.due(100.0, PeerStatus(epoch=1, sequence=1, trained=1, averages=0))
+    return pushes, pushes.due(100.0, ModelProgress(epoch=1, sequence=1, trained=1, averages=0))
 
 
 def test_pushes_take_their_share_of_the_time_and_a_slow_neighbour_does_not_count():

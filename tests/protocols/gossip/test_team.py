@@ -11,7 +11,11 @@ from murmura.protocols.core import ContactsFound, Received
 from murmura.protocols.gossip.agreement import Agreement
 from murmura.protocols.gossip.events import FinalFetched
 from murmura.protocols.gossip.gossip import Gossip
-from murmura.protocols.gossip.messages import Report, decode_message_untrusted, encode_message
+from murmura.protocols.gossip.messages import (
+    MemberProgress,
+    decode_message_untrusted,
+    encode_message,
+)
 from murmura.protocols.gossip.pushes import ModelLayout
 from murmura.protocols.gossip.roster import Roster
 from murmura.protocols.gossip.settings import GossipSpec
@@ -21,7 +25,7 @@ from testkit.protocols.gossip.peers import Driven, peer
 
 OWN, SECOND, THIRD = sorted(map(peer, range(3)))
 TOTAL = 1000
-REPORT = Report(
+REPORT = MemberProgress(
     epoch=1,
     sequence=0,
     total=TOTAL,
@@ -93,7 +97,7 @@ def test_a_liar_and_a_joining_peer_do_not_outvote_a_confirmed_model():
 
 NUMBERS = st.integers(0, TOTAL + 1) | st.integers(0, 1 << 62)
 REPORTS = st.builds(
-    Report,
+    MemberProgress,
     epoch=st.integers(0, 2),
     sequence=NUMBERS,
     total=st.just(TOTAL),

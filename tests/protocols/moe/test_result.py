@@ -7,14 +7,14 @@ import pytest
 from murmura.protocols.moe.evidence import Memory
 from murmura.protocols.moe.result.agreement import STALLED_S, Agreement
 from murmura.protocols.moe.result.deposit import judge_deposit
-from murmura.protocols.moe.result.messages import Report, Setback
+from murmura.protocols.moe.result.messages import ResultReport, Setback
 from murmura.protocols.moe.result.setbacks import SeenVersions, Setbacks, flaw_of, warnings_of
 from tests.protocols.moe.samples import ME, NEXT, OTHER, SECOND, STALE, offer
 
 TURN_S = 30.0
 OURS, THEIRS = (bytes([n]) * 32 for n in (1, 2))
-TRAINING = Report(step=3)
-DONE = Report(step=9, is_done=True)
+TRAINING = ResultReport(step=3)
+DONE = ResultReport(step=9, is_done=True)
 
 
 def holding(name):
@@ -48,12 +48,12 @@ def test_a_member_with_a_faulty_trunk_does_not_decide_the_model():
 
 
 def test_a_node_that_only_hosts_takes_the_model_of_its_trainer():
-    assert decisions(Report(), holding(THEIRS), Report())[0] == THEIRS
+    assert decisions(ResultReport(), holding(THEIRS), ResultReport())[0] == THEIRS
 
 
 def test_one_false_member_neither_ends_a_run_nor_replaces_its_model():
     assert decisions(TRAINING, holding(THEIRS), TRAINING) == [None, None]
-    assert decisions(Report(), holding(THEIRS), TRAINING) == [None, None]
+    assert decisions(ResultReport(), holding(THEIRS), TRAINING) == [None, None]
     assert decisions(holding(OURS), holding(THEIRS)) == [None, None]
 
 

@@ -14,7 +14,13 @@ from murmura.protocols.formats import plain
 from murmura.protocols.pipeline.audits.core import Audits
 from murmura.protocols.pipeline.audits.disputes import AuditState, Suspension, has_faulty_work
 from murmura.protocols.pipeline.audits.events import Examined, Observed, Situation, StepChosen
-from murmura.protocols.pipeline.audits.messages import Finding, Job, Report, StageAudit, Subject
+from murmura.protocols.pipeline.audits.messages import (
+    Finding,
+    FindingsReport,
+    Job,
+    StageAudit,
+    Subject,
+)
 from murmura.protocols.pipeline.copies import events as copies
 from murmura.protocols.pipeline.copies.core import Copies
 from murmura.protocols.pipeline.messages import Reduce, encode_message
@@ -35,7 +41,7 @@ def member(stored=None, banned=()):
 
 
 def say(core, peer, outcome, audited_step=4, subject=SUBJECT):
-    report = Report(term=0, findings=(Finding(subject, outcome, audited_step),))
+    report = FindingsReport(term=0, findings=(Finding(subject, outcome, audited_step),))
     core.handle(Received(0.0, peer, report))
 
 
@@ -61,9 +67,9 @@ def test_a_suspension_needs_proof_from_two_members(second, outcome, suspends):
 def test_a_verdict_counts_after_the_last_step_has_overtaken_its_audit():
     core = member()
     subject = Subject(0, 6, 2, OTHER)
-    core.handle(Received(0.0, LEADER, Report(term=0, jobs=(Job(subject, ME),))))
+    core.handle(Received(0.0, LEADER, FindingsReport(term=0, jobs=(Job(subject, ME),))))
     core.handle(StepChosen(1.0, replace(RECORD, step=THREE.steps), RECORD.view))
-    core.handle(Received(2.0, LEADER, Report(term=0)))
+    core.handle(Received(2.0, LEADER, FindingsReport(term=0)))
     core.handle(Examined(3.0, subject, "failed"))
     assert [each.finding.subject for each in core.accusations] == [subject]
 
@@ -72,7 +78,7 @@ def test_an_extension_returns_no_further_than_the_audited_final_model():
     core = member(AuditState(stages=(StageAudit(THREE.steps - 1),) * 3))
     core.handle(Observed(0.0, replace(SITUATION, record=replace(RECORD, step=THREE.steps))))
     assert core.state.stages[0].step == THREE.steps - 1
-    core.handle(Received(1.0, LEADER, Report(term=0, settled=True)))
+    core.handle(Received(1.0, LEADER, FindingsReport(term=0, settled=True)))
     assert core.state.stages[0].step == THREE.steps
 
 
@@ -175,11 +181,15 @@ ITEMS = st.one_of(
 
 
 @settings(max_examples=100)
-@given(st.sampled_from(sorted(encode(Report(term=0)))), NUMBERS | st.lists(ITEMS, max_size=3))
+@given(
+    st.sampled_from(sorted(encode(FindingsReport(term=0)))), NUMBERS | st.lists(ITEMS, max_size=3)
+)
 def test_any_report_is_refused_or_handled(key, value):
     core = member()
     with suppress(RemoteProtocolError):
-        report = plain(Report).decode_untrusted(encode(Report(term=0)) | {key: value})
+        report = plain(FindingsReport).decode_untrusted(
+            encode(FindingsReport(term=0)) | {key: value}
+        )
         core.handle(Received(0.0, LEADER, report))
     assert not core.suspensions
     assert all(4 <= stage.step < RECORD.step for stage in core.stages)

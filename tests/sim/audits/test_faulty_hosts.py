@@ -7,7 +7,13 @@ import pytest
 from murmura.protocols.pipeline.audits import disputes
 from murmura.protocols.pipeline.audits.assigning import StepAudit
 from murmura.protocols.pipeline.audits.core import Audits
-from murmura.protocols.pipeline.audits.messages import Finding, Outcome, Report, StageAudit, Subject
+from murmura.protocols.pipeline.audits.messages import (
+    Finding,
+    FindingsReport,
+    Outcome,
+    StageAudit,
+    Subject,
+)
 from tests.sim.audits.world import STEPS, AuditWorld
 
 SEEDS = range(60)
@@ -40,7 +46,7 @@ def play_liar(seed):
         member = rng.choice(world.record.members)
         subject = Subject(0, world.record.step - rng.randrange(3), member.stage, member.peer)
         findings = (Finding(subject, outcome, 0) for outcome in rng.sample(get_args(Outcome), 6))
-        world.cast(liar, rng.choice(honest), Report(term=0, findings=tuple(findings)))
+        world.cast(liar, rng.choice(honest), FindingsReport(term=0, findings=tuple(findings)))
         world.clock.run_until(world.clock.now_s + 3)
         assert not any(core.suspensions for core in world.cores.values()), "one member has evicted"
 

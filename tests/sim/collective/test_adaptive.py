@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from murmura.protocols.collective.messages import FragmentStatus, PeerStatus
-from murmura.protocols.collective.plan import Report, Share, member_name, to_bytes
+from murmura.protocols.collective.plan import Share, WorkReport, member_name, to_bytes
 from murmura.protocols.collective.planner import SPEED_RATIO_MAX
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
@@ -83,7 +83,9 @@ def test_claimed_work_cannot_end_the_run(honest, sample_s):
     world = started(honest)
     world.run(10)
     liar = world.add(9, step_s=1e-3, exchange_s=0.2)
-    lie = Report(samples=1 << 50, backlog=1 << 50, sample_s=sample_s, link_s=0.2, best_link_s=0.2)
+    lie = WorkReport(
+        samples=1 << 50, backlog=1 << 50, sample_s=sample_s, link_s=0.2, best_link_s=0.2
+    )
     liar.forge = lambda note: to_bytes(lie)
     finish(world)
     assert len(trained(world)) - len(liar.positions) > SAMPLES / (1 + 2 * SPEED_RATIO_MAX)

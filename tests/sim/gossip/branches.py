@@ -34,7 +34,7 @@ _TEAM_BRANCHES: Final = (
     "_job_done: if self.team is None or self._takes_models: no",
     "_next_job: if self.team and (not self.divergence.halted): yes",
     "_final_job: if self.team is None or not self.finished or self.divergence.halted: no",
-    "_received: if self.team and isinstance(message, Report): yes",
+    "_received: if self.team and isinstance(message, MemberProgress): yes",
     "_follow: if team.is_over and (not self.finished) and team.takes_models: yes",
     "_follow: if team.is_over and (not self.finished) and team.takes_models: no",
     "_follow: if not self.divergence.halted: yes",

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from murmura.node.commands.demo.scenarios.pipeline.figures import Figures, broken_bounds
+from murmura.node.commands.demo.scenarios.pipeline.figures import PipelineFigures, broken_bounds
 
-GOOD = Figures(
+GOOD = PipelineFigures(
     steps=120,
     tokens=430_080,
     initial_loss=5.572,

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from murmura.node.commands.demo.scenarios.pipeline.power_loss import Figures, broken_bounds
+from murmura.node.commands.demo.scenarios.pipeline.power_loss import PowerLossFigures, broken_bounds
 
-GOOD = Figures(
+GOOD = PowerLossFigures(
     steps=120,
     nodes=6,
     lost_at_step=62,

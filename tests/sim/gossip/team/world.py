@@ -19,7 +19,7 @@ from murmura.protocols.gossip.events import (
     StoreFinal,
     TrainBatch,
 )
-from murmura.protocols.gossip.messages import Report
+from murmura.protocols.gossip.messages import MemberProgress
 from murmura.protocols.gossip.settings import GossipSpec
 from tests.sim.engine.call import Call
 from tests.sim.gossip.checkers import CountedOnce, LeavesInTime, NobodyHonestBlamed
@@ -81,7 +81,7 @@ class Member(GossipPeer):
                 self._work(0.05, self._stored, effect)
             case FetchFinal():
                 FinalCall(self, effect).begin(2 * self.world.deadline_s)
-            case Send(peer, Report() as report) if self.forge:
+            case Send(peer, MemberProgress() as report) if self.forge:
                 super().do(Send(peer, self.forge(report)))
             case _:
                 super().do(effect)

@@ -36,7 +36,7 @@ _ATTACKER: Final = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figures(result.Figures):
+class AttackedCollectiveFigures(result.DemoFigures):
     """The demo's metrics. Losses are validation losses in nats per byte."""
 
     DERIVED: ClassVar[tuple[str, ...]] = ("loss_ratio_to_clean",)
@@ -57,7 +57,7 @@ class Figures(result.Figures):
         return self.loss / self.loss_clean
 
 
-class AttackDemo(Scenario[CollectiveCluster, dict[str, Any], Figures]):
+class AttackDemo(Scenario[CollectiveCluster, dict[str, Any], AttackedCollectiveFigures]):
     def __init__(self, options: Options, folder: Path, screen: Screen) -> None:
         super().__init__(options, folder, screen)
         self.steps = options.steps or STEPS
@@ -102,12 +102,12 @@ class AttackDemo(Scenario[CollectiveCluster, dict[str, Any], Figures]):
 
     def figures(
         self, outcomes: Sequence[Outcome[CollectiveCluster]], baseline: dict[str, Any]
-    ) -> Figures:
+    ) -> AttackedCollectiveFigures:
         cluster = outcomes[-1].cluster
         honest = {cluster.find(name).peer_id for name in self._honest}
         attackers = {snapshot.peer_id for snapshot in cluster.up} - honest
         loss_clean, loss = baseline["losses"]
-        return Figures(
+        return AttackedCollectiveFigures(
             peers=PEERS,
             attackers=self.options.attackers,
             attackers_banned=len(frozenset.intersection(*self._banned) & attackers),
@@ -117,10 +117,12 @@ class AttackDemo(Scenario[CollectiveCluster, dict[str, Any], Figures]):
             loss_clean=loss_clean,
         )
 
-    def broken_bounds(self, figures: Figures, baseline: dict[str, Any]) -> Iterator[str]:
+    def broken_bounds(
+        self, figures: AttackedCollectiveFigures, baseline: dict[str, Any]
+    ) -> Iterator[str]:
         return _broken_bounds(figures, shortened=self.shortened)
 
-    def summary(self, figures: Figures, baseline: dict[str, Any]) -> str:
+    def summary(self, figures: AttackedCollectiveFigures, baseline: dict[str, Any]) -> str:
         return _summary(figures)
 
 
@@ -163,7 +165,7 @@ verify = true
     return write_plan(run_file, text, kill_at=steps, join_at=steps)
 
 
-def _broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
+def _broken_bounds(figures: AttackedCollectiveFigures, *, shortened: bool) -> Iterator[str]:
     if figures.honest_banned:
         yield f"{figures.honest_banned} honest peers are banned"
     if shortened:
@@ -178,7 +180,7 @@ def _broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
     yield from figures.slow(SECONDS_MAX)
 
 
-def _summary(figures: Figures) -> str:
+def _summary(figures: AttackedCollectiveFigures) -> str:
     rows = [
         ("validation loss, nats per byte", f"{figures.loss:.4f}"),
         ("  the honest peers alone", f"{figures.loss_clean:.4f}"),

@@ -17,7 +17,7 @@ SECONDS_MAX: Final = 240.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figures(result.Figures):
+class CollectiveFigures(result.DemoFigures):
     """The demo's metrics. Losses are validation losses in nats per byte."""
 
     DERIVED: ClassVar[tuple[str, ...]] = ("loss_ratio", "bytes_ratio")
@@ -52,7 +52,7 @@ class Figures(result.Figures):
         return self.bytes_per_step_data_parallel / max(1.0, self.bytes_per_step)
 
 
-def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
+def broken_bounds(figures: CollectiveFigures, *, shortened: bool) -> Iterator[str]:
     """Yield a message for each violated bound.
 
     Args:

@@ -15,7 +15,7 @@ from murmura.node.commands.demo.scenarios.collective.cluster import (
     CollectiveSnapshot,
     view,
 )
-from murmura.node.commands.demo.scenarios.collective.figures import Figures, broken_bounds
+from murmura.node.commands.demo.scenarios.collective.figures import CollectiveFigures, broken_bounds
 from murmura.node.commands.demo.scenarios.collective.plan import PEERS, STEPS, make_plan
 from murmura.node.commands.demo.screen import Screen
 from murmura.node.commands.demo.story import join_late, kill_last, start_nodes, until_all_train
@@ -26,7 +26,7 @@ REFERENCE: Final = "murmura.node.commands.demo.scenarios.collective.reference_pr
 _LATE: Final = f"n{PEERS + 1}"
 
 
-class CollectiveDemo(Scenario[CollectiveCluster, dict[str, Any], Figures]):
+class CollectiveDemo(Scenario[CollectiveCluster, dict[str, Any], CollectiveFigures]):
     def __init__(self, options: Options, folder: Path, screen: Screen) -> None:
         super().__init__(options, folder, screen)
         if options.plant:
@@ -54,10 +54,10 @@ class CollectiveDemo(Scenario[CollectiveCluster, dict[str, Any], Figures]):
 
     def figures(
         self, outcomes: Sequence[Outcome[CollectiveCluster]], baseline: dict[str, Any]
-    ) -> Figures:
+    ) -> CollectiveFigures:
         survivors = outcomes[0].cluster.up
         late = outcomes[0].cluster.find(_LATE)
-        return Figures(
+        return CollectiveFigures(
             peers=len(survivors),
             peers_killed=1,
             peers_joined_late=int(late.adoptions > 0 and late.rounds > 0),
@@ -73,10 +73,10 @@ class CollectiveDemo(Scenario[CollectiveCluster, dict[str, Any], Figures]):
             bytes_per_step_data_parallel=2 * 2 * (PEERS - 1) / PEERS * 4 * baseline["parameters"],
         )
 
-    def broken_bounds(self, figures: Figures, baseline: dict[str, Any]) -> Iterator[str]:
+    def broken_bounds(self, figures: CollectiveFigures, baseline: dict[str, Any]) -> Iterator[str]:
         return broken_bounds(figures, shortened=self.shortened)
 
-    def summary(self, figures: Figures, baseline: dict[str, Any]) -> str:
+    def summary(self, figures: CollectiveFigures, baseline: dict[str, Any]) -> str:
         rows = [
             ("validation loss before, nats per byte", f"{figures.loss_before:.4f}"),
             ("validation loss after", f"{figures.loss:.4f}"),

@@ -15,7 +15,7 @@ SECONDS_MAX: Final = 180.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figures(result.Figures):
+class GossipFigures(result.DemoFigures):
     """The demo's metrics. Accuracies are on the test set, in percent."""
 
     DERIVED: ClassVar[tuple[str, ...]] = ("accuracy_gap_points", "plain_ratio")
@@ -55,7 +55,7 @@ class Figures(result.Figures):
         return plain / self.exchanges_to_target
 
 
-def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
+def broken_bounds(figures: GossipFigures, *, shortened: bool) -> Iterator[str]:
     """Yield a message for each violated bound.
 
     Args:

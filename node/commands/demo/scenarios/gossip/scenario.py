@@ -12,7 +12,7 @@ from murmura.node.commands.demo.comparison_process import compared
 from murmura.node.commands.demo.result import Options, summary_text
 from murmura.node.commands.demo.runner import Fault, Outcome, Scenario, Swarm, run_scenario
 from murmura.node.commands.demo.scenarios.gossip.cluster import GossipCluster, view
-from murmura.node.commands.demo.scenarios.gossip.figures import Figures, broken_bounds
+from murmura.node.commands.demo.scenarios.gossip.figures import GossipFigures, broken_bounds
 from murmura.node.commands.demo.scenarios.gossip.plan import PEERS, STEPS, TARGET, make_plan
 from murmura.node.commands.demo.screen import Screen
 from murmura.node.commands.demo.story import join_late, kill_last, start_nodes, until_all_train
@@ -25,7 +25,7 @@ REFERENCE: Final = "murmura.node.commands.demo.scenarios.gossip.reference_proces
 _LATE: Final = f"n{PEERS + 1}"
 
 
-class GossipDemo(Scenario[GossipCluster, dict[str, Any], Figures]):
+class GossipDemo(Scenario[GossipCluster, dict[str, Any], GossipFigures]):
     def __init__(self, options: Options, folder: Path, screen: Screen) -> None:
         super().__init__(options, folder, screen)
         if options.data or options.plant:
@@ -72,10 +72,10 @@ class GossipDemo(Scenario[GossipCluster, dict[str, Any], Figures]):
 
     def figures(
         self, outcomes: Sequence[Outcome[GossipCluster]], baseline: dict[str, Any]
-    ) -> Figures:
+    ) -> GossipFigures:
         survivors = outcomes[0].cluster.up
         late = outcomes[0].cluster.find(_LATE)
-        return Figures(
+        return GossipFigures(
             peers=len(survivors),
             peers_killed=1,
             peers_joined_late=int(bool(late.started_from) and late.step == self.steps),
@@ -91,10 +91,10 @@ class GossipDemo(Scenario[GossipCluster, dict[str, Any], Figures]):
             models_refused=sum(snapshot.refused for snapshot in survivors),
         )
 
-    def broken_bounds(self, figures: Figures, baseline: dict[str, Any]) -> Iterator[str]:
+    def broken_bounds(self, figures: GossipFigures, baseline: dict[str, Any]) -> Iterator[str]:
         return broken_bounds(figures, shortened=self.shortened)
 
-    def summary(self, figures: Figures, baseline: dict[str, Any]) -> str:
+    def summary(self, figures: GossipFigures, baseline: dict[str, Any]) -> str:
         plain = figures.plain_exchanges_to_target
         rows = [
             ("mean accuracy of the peers' models", f"{figures.accuracy_mean:.1f} %"),

@@ -14,7 +14,7 @@ SECONDS_MAX: Final = 420.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figures(result.Figures):
+class MoeFigures(result.DemoFigures):
     """The demo's metrics. Losses are validation losses of whole exported models, in nats per byte."""
 
     DERIVED: ClassVar[tuple[str, ...]] = ("loss_ratio_to_one_process", "loss_ratio_of_kill")
@@ -47,7 +47,7 @@ class Figures(result.Figures):
         return self.loss / self.loss_undisturbed
 
 
-def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
+def broken_bounds(figures: MoeFigures, *, shortened: bool) -> Iterator[str]:
     """Yield a message for each violated bound.
 
     Args:

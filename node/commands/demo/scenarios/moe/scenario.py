@@ -12,7 +12,7 @@ from murmura.node.commands.demo.comparison_process import compared
 from murmura.node.commands.demo.result import Options, summary_text
 from murmura.node.commands.demo.runner import Fault, Outcome, Scenario, Swarm, run_scenario
 from murmura.node.commands.demo.scenarios.moe.cluster import MoeCluster, view
-from murmura.node.commands.demo.scenarios.moe.figures import Figures, broken_bounds
+from murmura.node.commands.demo.scenarios.moe.figures import MoeFigures, broken_bounds
 from murmura.node.commands.demo.scenarios.moe.plan import NODES, STEPS, make_plan
 from murmura.node.commands.demo.screen import Screen
 from murmura.node.commands.demo.story import join_late, kill_last, start_nodes, until_all_train
@@ -25,7 +25,7 @@ REFERENCE: Final = "murmura.node.commands.demo.scenarios.moe.reference_process"
 _LATE: Final = f"n{NODES + 1}"
 
 
-class MoeDemo(Scenario[MoeCluster, dict[str, Any], Figures]):
+class MoeDemo(Scenario[MoeCluster, dict[str, Any], MoeFigures]):
     def __init__(self, options: Options, folder: Path, screen: Screen) -> None:
         super().__init__(options, folder, screen)
         if options.plant:
@@ -64,10 +64,12 @@ class MoeDemo(Scenario[MoeCluster, dict[str, Any], Figures]):
         arguments = (self.run_file, peers, *calm.models, *disturbed.models)
         return compared(REFERENCE, arguments, self.folder, self.screen)
 
-    def figures(self, outcomes: Sequence[Outcome[MoeCluster]], baseline: dict[str, Any]) -> Figures:
+    def figures(
+        self, outcomes: Sequence[Outcome[MoeCluster]], baseline: dict[str, Any]
+    ) -> MoeFigures:
         calm, disturbed = (outcome.cluster.snapshots for outcome in outcomes)
         late = outcomes[-1].cluster.find(_LATE)
-        return Figures(
+        return MoeFigures(
             nodes=NODES,
             experts=self._experts,
             batches_per_node=self.steps,
@@ -82,10 +84,10 @@ class MoeDemo(Scenario[MoeCluster, dict[str, Any], Figures]):
             one_process_by_rate=baseline["by_rate"],
         )
 
-    def broken_bounds(self, figures: Figures, baseline: dict[str, Any]) -> Iterator[str]:
+    def broken_bounds(self, figures: MoeFigures, baseline: dict[str, Any]) -> Iterator[str]:
         return broken_bounds(figures, shortened=self.shortened)
 
-    def summary(self, figures: Figures, baseline: dict[str, Any]) -> str:
+    def summary(self, figures: MoeFigures, baseline: dict[str, Any]) -> str:
         rows = [
             ("validation loss, one host killed, one node joined", f"{figures.loss:.4f}"),
             ("  the same run undisturbed", f"{figures.loss_undisturbed:.4f}"),

@@ -33,7 +33,7 @@ _ATTACKER: Final = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figures(result.Figures):
+class AttackedPipelineFigures(result.DemoFigures):
     """The demo's metrics. Losses are validation losses in nats per byte."""
 
     DECIMALS: ClassVar[Mapping[str, int]] = DECIMALS
@@ -58,7 +58,7 @@ class Figures(result.Figures):
         return self.final_loss / self.reference_loss
 
 
-class AttackDemo(PipelineScenario[Figures]):
+class AttackDemo(PipelineScenario[AttackedPipelineFigures]):
     def swarms(self) -> Iterator[Swarm[PipelineCluster]]:
         yield self.swarm(self._start)
 
@@ -80,7 +80,9 @@ class AttackDemo(PipelineScenario[Figures]):
     def is_done(self, cluster: PipelineCluster) -> bool:
         return super().is_done(PipelineCluster([each for each in cluster.up if each.name != "a1"]))
 
-    def figures(self, outcomes: Sequence[Outcome[PipelineCluster]], baseline: Baseline) -> Figures:
+    def figures(
+        self, outcomes: Sequence[Outcome[PipelineCluster]], baseline: Baseline
+    ) -> AttackedPipelineFigures:
         attacker = PeerID.from_text(outcomes[0].cluster.find("a1").peer_id)
         records = baseline.records
         removed = {
@@ -89,7 +91,7 @@ class AttackDemo(PipelineScenario[Figures]):
             for member in before.members
             if member.peer not in record.view and member.peer not in record.let_go
         }
-        return Figures(
+        return AttackedPipelineFigures(
             nodes=NODES,
             attackers=1,
             attackers_removed=len(removed & {attacker}),
@@ -99,15 +101,15 @@ class AttackDemo(PipelineScenario[Figures]):
             **baseline.figures(),
         )
 
-    def broken_bounds(self, figures: Figures, baseline: Baseline) -> Iterator[str]:
+    def broken_bounds(self, figures: AttackedPipelineFigures, baseline: Baseline) -> Iterator[str]:
         yield from baseline.accounts.problems
         yield from broken_bounds(figures, shortened=self.shortened)
 
-    def summary(self, figures: Figures, baseline: Baseline) -> str:
+    def summary(self, figures: AttackedPipelineFigures, baseline: Baseline) -> str:
         return _summary(figures, baseline.comparison)
 
 
-def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
+def broken_bounds(figures: AttackedPipelineFigures, *, shortened: bool) -> Iterator[str]:
     """Yield a message for each violated bound."""
     if figures.honest_removed:
         yield f"{figures.honest_removed} honest nodes were evicted"
@@ -127,7 +129,7 @@ def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
     yield from figures.slow(SECONDS_MAX)
 
 
-def _summary(figures: Figures, comparison: Comparison) -> str:
+def _summary(figures: AttackedPipelineFigures, comparison: Comparison) -> str:
     return "\n".join(
         (
             "",

@@ -26,7 +26,7 @@ DECIMALS: Final = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figures(result.Figures):
+class PipelineFigures(result.DemoFigures):
     """The demo's metrics."""
 
     DECIMALS: ClassVar[Mapping[str, int]] = DECIMALS
@@ -58,7 +58,7 @@ class Figures(result.Figures):
     """One process on all cores, training alone."""
 
 
-def broken_bounds(figures: Figures, *, dtype: str, shortened: bool) -> Iterator[str]:
+def broken_bounds(figures: PipelineFigures, *, dtype: str, shortened: bool) -> Iterator[str]:
     """Yield a message for each violated bound.
 
     Args:
@@ -109,7 +109,7 @@ def inexact(figures: Exact, dtype: str) -> Iterator[str]:
         yield f"{figures.microbatches_repeated} microbatches were counted again, or do not belong where they were"
 
 
-def _faults(figures: Figures, shortened: bool) -> Iterator[str]:
+def _faults(figures: PipelineFigures, shortened: bool) -> Iterator[str]:
     if not figures.nodes_killed:
         yield "no node was killed that held unfinished work: the step was over before the signal arrived"
     if not figures.trainers_killed:
@@ -123,7 +123,7 @@ def _faults(figures: Figures, shortened: bool) -> Iterator[str]:
         )
 
 
-def _amount(figures: Figures) -> Iterator[str]:
+def _amount(figures: PipelineFigures) -> Iterator[str]:
     if figures.steps < STEPS_MIN:
         yield f"{figures.steps} steps were committed, at least {STEPS_MIN} should be"
     if figures.tokens < TOKENS_MIN:

@@ -48,7 +48,7 @@ class Lost:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figures(result.Figures):
+class PowerLossFigures(result.DemoFigures):
     """The metrics of one power loss."""
 
     DECIMALS: ClassVar[Mapping[str, int]] = DECIMALS
@@ -70,7 +70,7 @@ class Figures(result.Figures):
     microbatches_repeated: int
 
 
-class PowerLossDemo(PipelineScenario[Figures]):
+class PowerLossDemo(PipelineScenario[PowerLossFigures]):
     def __init__(self, options: Options, folder: Path, screen: Screen) -> None:
         super().__init__(options, folder, screen)
         every = self._every = max(2, min(EVERY_STEPS_MAX, self.steps // 6))
@@ -116,9 +116,11 @@ class PowerLossDemo(PipelineScenario[Figures]):
     def is_done(self, cluster: PipelineCluster) -> bool:
         return len(cluster.hosting) == NODES and super().is_done(cluster)
 
-    def figures(self, outcomes: Sequence[Outcome[PipelineCluster]], baseline: Baseline) -> Figures:
+    def figures(
+        self, outcomes: Sequence[Outcome[PipelineCluster]], baseline: Baseline
+    ) -> PowerLossFigures:
         lost = self._outage.finding
-        return Figures(
+        return PowerLossFigures(
             nodes=NODES,
             lost_at_step=lost.at_step,
             resumed_step=lost.resumed_step,
@@ -130,15 +132,15 @@ class PowerLossDemo(PipelineScenario[Figures]):
             **baseline.figures(),
         )
 
-    def broken_bounds(self, figures: Figures, baseline: Baseline) -> Iterator[str]:
+    def broken_bounds(self, figures: PowerLossFigures, baseline: Baseline) -> Iterator[str]:
         yield from baseline.accounts.problems
         yield from broken_bounds(figures, dtype=self.options.dtype)
 
-    def summary(self, figures: Figures, baseline: Baseline) -> str:
+    def summary(self, figures: PowerLossFigures, baseline: Baseline) -> str:
         return _summary(figures, baseline.comparison)
 
 
-def broken_bounds(figures: Figures, *, dtype: str) -> Iterator[str]:
+def broken_bounds(figures: PowerLossFigures, *, dtype: str) -> Iterator[str]:
     """Yield a message for each violated bound."""
     yield from inexact(figures, dtype)
     if figures.steps_lost is None:
@@ -164,7 +166,7 @@ def _free_port() -> int:
         return int(probe.getsockname()[1])
 
 
-def _summary(figures: Figures, comparison: Comparison) -> str:
+def _summary(figures: PowerLossFigures, comparison: Comparison) -> str:
     """Return a human-readable summary."""
     return "\n".join(
         (

@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from murmura.node.commands.demo.scenarios.pipeline.cluster import PipelineSnapshot
 from murmura.node.commands.demo.scenarios.pipeline.comparison import Comparison
 from murmura.node.commands.demo.scenarios.pipeline.faults import Killed
-from murmura.node.commands.demo.scenarios.pipeline.figures import Figures
+from murmura.node.commands.demo.scenarios.pipeline.figures import PipelineFigures
 from murmura.protocols.shown import shown
 
 
 def summary(
-    figures: Figures,
+    figures: PipelineFigures,
     node: Killed,
     trainer: Killed,
     joined: PipelineSnapshot | None,
@@ -34,7 +34,7 @@ def summary(
     )
 
 
-def _side_by_side(figures: Figures) -> Iterator[str]:
+def _side_by_side(figures: PipelineFigures) -> Iterator[str]:
     rows = (
         ("", "swarm", "one process"),
         ("validation loss before, nats per byte", *2 * (f"{figures.initial_loss:.6f}",)),
@@ -52,7 +52,7 @@ def _side_by_side(figures: Figures) -> Iterator[str]:
 
 
 def _on_the_way(
-    figures: Figures, node: Killed, trainer: Killed, joined: PipelineSnapshot | None
+    figures: PipelineFigures, node: Killed, trainer: Killed, joined: PipelineSnapshot | None
 ) -> Iterator[str]:
     yield (
         f"{figures.steps} steps, {figures.tokens:,} tokens, {figures.nodes_started} nodes, "

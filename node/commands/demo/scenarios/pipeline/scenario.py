@@ -22,7 +22,7 @@ from murmura.node.commands.demo.scenarios.pipeline.faults import (
     kill_leader_with_work,
     kill_trainer,
 )
-from murmura.node.commands.demo.scenarios.pipeline.figures import Figures, broken_bounds
+from murmura.node.commands.demo.scenarios.pipeline.figures import PipelineFigures, broken_bounds
 from murmura.node.commands.demo.scenarios.pipeline.plan import MICROBATCHES, REPLICAS, STAGES
 from murmura.node.commands.demo.scenarios.pipeline.report import summary
 from murmura.node.commands.demo.screen import Screen
@@ -40,7 +40,7 @@ _TRAINER: Final = "t1"
 _HOSTS: Final = STAGES * REPLICAS
 
 
-class PipelineDemo(PipelineScenario[Figures]):
+class PipelineDemo(PipelineScenario[PipelineFigures]):
     def __init__(self, options: Options, folder: Path, screen: Screen) -> None:
         super().__init__(options, folder, screen)
         kill_leader = partial(kill_leader_with_work, microbatches=MICROBATCHES)
@@ -69,14 +69,16 @@ class PipelineDemo(PipelineScenario[Figures]):
             return None
         return join(watch, f"n{_HOSTS + 1}")
 
-    def figures(self, outcomes: Sequence[Outcome[PipelineCluster]], baseline: Baseline) -> Figures:
+    def figures(
+        self, outcomes: Sequence[Outcome[PipelineCluster]], baseline: Baseline
+    ) -> PipelineFigures:
         (outcome,) = outcomes
         comparison = baseline.comparison
         leader = self._leader.finding
         late = self._late.finding
         lost = leader.step not in counted_by(baseline.records, PeerID.from_text(leader.peer_id))
         served = late is not None and counted_by(baseline.records, PeerID.from_text(late.peer_id))
-        return Figures(
+        return PipelineFigures(
             tokens=baseline.steps * self.plan.step_tokens,
             initial_loss=comparison.initial_loss,
             relative_difference=comparison.relative_difference,
@@ -91,11 +93,11 @@ class PipelineDemo(PipelineScenario[Figures]):
             **baseline.figures(),
         )
 
-    def broken_bounds(self, figures: Figures, baseline: Baseline) -> Iterator[str]:
+    def broken_bounds(self, figures: PipelineFigures, baseline: Baseline) -> Iterator[str]:
         yield from baseline.accounts.problems
         yield from broken_bounds(figures, dtype=self.options.dtype, shortened=self.shortened)
 
-    def summary(self, figures: Figures, baseline: Baseline) -> str:
+    def summary(self, figures: PipelineFigures, baseline: Baseline) -> str:
         findings = (self._leader.finding, self._trainer.finding, self._late.finding)
         return summary(figures, *findings, baseline.comparison)
 
