@@ -15,6 +15,7 @@ from murmura.protocols.moe.checks.accusations import Accusations, Accuse
 from murmura.protocols.moe.membership import Membership
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.shown import counted, listed
+from murmura.protocols.status.mode import SuspectRow
 from murmura.swarm.calls import Caller, Incoming
 from murmura.swarm.mode import RunContext
 
@@ -78,7 +79,7 @@ class Accusing:
     def has_open_dispute(self) -> bool:
         return bool(self.core.unconfirmed(self._membership.capacities))
 
-    def suspects(self) -> list[dict[str, str]]:
+    def suspects(self) -> list[SuspectRow]:
         """Return the rows of the hosts that this node, or two others, have found faulty."""
         core = self.core
         own = filter(core.is_accused_here, core.unconfirmed(self._membership.capacities))

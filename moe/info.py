@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from murmura.moe.defaults import DEFAULT_TABLE, prepare_failover
 from murmura.moe.final_record import final_records
@@ -12,6 +11,7 @@ from murmura.moe.timing import estimate, sample_rate
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import TextSpec
+from murmura.protocols.status.moe import MoeSection
 from murmura.swarm.mode_info import FORMAT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.units import Unit
 
@@ -48,7 +48,7 @@ def check_data(run: RunSpec, path: str) -> str:
     return f"{len(text.tokens)} bytes, hash {sha256[:8]} matches the run"
 
 
-def waits_for(section: Mapping[str, Any]) -> str:
+def waits_for(section: MoeSection) -> str:
     """Describe what a draining node waits for."""
     hosted = section.get("experts_hosted")
     fate = "stored" if section.get("peers") == 1 else "handed over"

@@ -46,6 +46,7 @@ from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.records import run_key
 from murmura.protocols.shown import counted
+from murmura.protocols.status.moe import MoeSection
 from murmura.swarm.calls import Answer, Incoming, Refusal
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
@@ -581,18 +582,20 @@ class MoeMode:
             return 0.0
         return max(0.0, self._placing.core.returning_until_s - trio.current_time())
 
-    def detail(self) -> dict[str, Any]:
+    def detail(self) -> MoeSection:
+        return {**self._trunk.local.detail(), "experts": self._experts, **self._experts_detail()}
+
+    def _experts_detail(self) -> MoeSection:
         peer = self._peer
         placing = self._placing
-        status = self._trunk.local.detail() | {"experts": self._experts}
         if peer is None or placing is None:
-            return status
+            return {}
         now_s = trio.current_time()
         core = placing.core
         stats = [expert.stats for expert in peer.server.experts.values()]
         layers = self._trainer.layers if self._trainer and self._trunk.local.learner else ()
         averaging = self._trunk.averaging_detail()
-        return status | {
+        return {
             **self._parameter_counts(len(peer.server.experts) + placing.snapshots.in_memory),
             "experts_alive": self._experts - self._unhosted,
             "experts_hosted": len(peer.server.hosted),
@@ -626,7 +629,7 @@ class MoeMode:
             "table": expert_rows(peer, self._grids, layers, now_s=now_s, clock_s=time.monotonic()),
         }
 
-    def _parameter_counts(self, experts_in_memory: int) -> dict[str, int]:
+    def _parameter_counts(self, experts_in_memory: int) -> MoeSection:
         trunk = trunk_parameters(self._model, self._spec)
         expert = expert_parameters(self._model, self._spec)
         own_trunk = trunk if self._context.options.train else 0

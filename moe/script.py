@@ -28,6 +28,7 @@ from murmura.moe.table import call_figures
 from murmura.protocols.frames import Limits
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.run import RunSpec, ScriptExpertsSpec, run_from_plain
+from murmura.protocols.status.moe import MoeSection
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.hosting.optimizers import FlatOptimizer, MakeOptimizer, TorchOptimizer
 from murmura.swarm.hosting.torch_state import state_form
@@ -318,18 +319,18 @@ class ScriptExpertsMode:
         role = f"{len(self._part.hosted)} experts"
         return Progress(in_run=self._peer is not None, role=role, resting=True)
 
-    def detail(self) -> dict[str, Any]:
+    def detail(self) -> MoeSection:
         peer = self._peer
         if peer is None:
             return {}
         now_s = trio.current_time()
         grids = [Grid(layer, sizes) for layer, sizes in self._model.layers.items()]
-        return {
+        status: MoeSection = {
             "experts": sum(map(len, grids)),
             "experts_alive": sum(len(peer.view.alive(grid, now_s)) for grid in grids),
             "experts_hosted": len(peer.server.experts),
-            **call_figures(peer),
         }
+        return {**status, **call_figures(peer)}
 
     def parts(self) -> Sequence[Part]:
         return ()

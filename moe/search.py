@@ -10,7 +10,7 @@ import logging
 import math
 import statistics
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 import trio
@@ -25,6 +25,7 @@ from murmura.protocols.moe.uid import ExpertUID, Grid, Prefix
 from murmura.protocols.moe.view import HostStatement, PrefixView
 from murmura.protocols.ports import Directory, DirectoryRecord
 from murmura.protocols.records import SKEW_S_MAX, run_key
+from murmura.protocols.status.moe import SearchStatus
 
 log = logging.getLogger(__name__)
 
@@ -103,14 +104,16 @@ class ExpertSearch:
         self._look_ups.hurry(uid.prefixes[-1:], trio.current_time())
         self._hurry.set()
 
-    def percentiles_s(self) -> dict[str, float | None]:
+    def percentiles_s(self) -> SearchStatus:
         """Return the p50 and p95 latencies of whole searches and of DHT lookups."""
-        found: dict[str, float | None] = {}
-        for name, of in (("search", self._seconds), ("look_up", self._looks)):
-            cuts = statistics.quantiles(of, n=20, method="inclusive") if len(of) > 1 else None
-            found[f"{name}_p50_ms"] = round(1000 * cuts[9], 3) if cuts else None
-            found[f"{name}_p95_ms"] = round(1000 * cuts[18], 3) if cuts else None
-        return found
+        search_p50, search_p95 = _percentiles_ms(self._seconds)
+        look_up_p50, look_up_p95 = _percentiles_ms(self._looks)
+        return {
+            "search_p50_ms": search_p50,
+            "search_p95_ms": search_p95,
+            "look_up_p50_ms": look_up_p50,
+            "look_up_p95_ms": look_up_p95,
+        }
 
     async def _look_up(self, prefix: Prefix) -> None:
         asked_s = trio.current_time()
@@ -206,3 +209,10 @@ class ExpertAnnouncer:
         else:
             await self._directory.announce(key, value, self._lifetime_s)
         self.core.wrote(prefix, value)
+
+
+def _percentiles_ms(seconds: Collection[float]) -> tuple[float, float] | tuple[None, None]:
+    if len(seconds) < 2:
+        return None, None
+    cuts = statistics.quantiles(seconds, n=20, method="inclusive")
+    return round(1000 * cuts[9], 3), round(1000 * cuts[18], 3)

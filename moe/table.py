@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 from murmura.moe.layer import LayerStats
 from murmura.moe.peer import ExpertPeer
@@ -12,9 +11,10 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.dispatch import Dispatch
 from murmura.protocols.moe.generation import changes
 from murmura.protocols.moe.uid import Grid
+from murmura.protocols.status.moe import CallStatus, ExpertHostRow, ExpertRow
 
 
-def call_figures(peer: ExpertPeer) -> dict[str, Any]:
+def call_figures(peer: ExpertPeer) -> CallStatus:
     """Return call and search statistics for the status."""
     network = peer.network
     cuts = peer.dispatch.percentiles_s()
@@ -35,16 +35,13 @@ def expert_rows(
     *,
     now_s: float,
     clock_s: float,
-) -> list[dict[str, Any]]:
+) -> list[ExpertRow]:
     """Return one row per grid position.
-
-    `epoch` counts changes of host, and `rows` the rows sent by this node's layers. `steps`, `staleness`
-    and `age_seconds` are known only for local experts.
 
     Args:
       layers: The local trunk's layers, in the order of `grids`. Empty if the node does not train.
     """
-    rows = []
+    rows: list[ExpertRow] = []
     name_of = functools.cache(str)
     for index, grid in enumerate(grids):
         for uid in grid.uids():
@@ -73,10 +70,10 @@ def expert_rows(
 
 def host_rows(
     dispatch: Dispatch, capacities: Mapping[PeerID, int], now_s: float
-) -> list[dict[str, Any]]:
+) -> list[ExpertHostRow]:
     """Return one row per known node, with our assessment of it."""
     statuses = dispatch.statuses(now_s)
-    rows = []
+    rows: list[ExpertHostRow] = []
     for peer in sorted(capacities.keys() | statuses.keys()):
         status = statuses.get(peer)
         mean_s = status.mean_s if status else None

@@ -10,7 +10,7 @@ import functools
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import trio
 
@@ -23,6 +23,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.result.messages import ResultReport
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run.judging import background_of
+from murmura.protocols.status.moe import MoeSection
 from murmura.swarm.answers.final import whole_run_seconds
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.sequences import RunText
@@ -308,7 +309,7 @@ class TrunkTraining:
         """Tell whether a peer's last trunk was found faulty."""
         return self.models is not None and peer in self.models.screen.refused
 
-    def averaging_detail(self) -> dict[str, Any]:
+    def averaging_detail(self) -> MoeSection:
         return {
             "averages": self.averages,
             "samples_trained": self.local.recent.samples_trained,

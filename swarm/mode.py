@@ -322,8 +322,11 @@ class Mode(Protocol):
         """Return the current progress. Must be O(1), because non-members can request it."""
         ...
 
-    def detail(self) -> dict[str, Any]:
-        """Return the mode's status section as plain data. Only the node's owner sees it."""
+    def detail(self) -> Mapping[str, object]:
+        """Return the mode's status section as plain data. Only the node's owner sees it.
+
+        The built-in modes declare their keys in `protocols.status`; any other dict will do.
+        """
         ...
 
     def parts(self) -> Sequence[Part]:
@@ -474,7 +477,7 @@ class Duty(Protocol):
 
     async def drain(self, deadline_s: float) -> None: ...
 
-    def detail(self) -> dict[str, Any]: ...
+    def detail(self) -> Mapping[str, object]: ...
 
 
 class RestartNeededError(Exception):

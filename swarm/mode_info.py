@@ -235,8 +235,10 @@ class ModeInfo:
         ()
     )
     """Describes what a change of bans or the allowlist does to the work in the run directory."""
-    waits_for: Callable[[Mapping[str, Any]], str] = lambda section: ""
-    """Describes from the status section what a draining node awaits from other peers; empty if nothing."""
+    waits_for: Callable[[Any], str] = lambda section: ""
+    """Describes what a draining node awaits from other peers; empty if nothing. Its argument is the
+    mode's status section, whose type only the mode knows.
+    """
     result: str = ""
     """Hook: (ResultContext) -> Result, both in swarm.export.result. Empty means one model, which
     `Mode.export` writes, or which the hooks below assemble from checkpoints.

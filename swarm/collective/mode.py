@@ -26,6 +26,7 @@ from murmura.protocols.founding import MODEL_HOLDER
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.shown import counted
+from murmura.protocols.status.collective import CollectiveSection
 from murmura.swarm.collective.assembly import Parts, choose_parts, open_peer
 from murmura.swarm.collective.hooks import CollectiveHooks
 from murmura.swarm.collective.info import MODE
@@ -331,24 +332,25 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             return f"{counted(core.waits_for_peers, 'more peer')} before starting"
         return "the other members' updates" if core.waiting_for_mean else None
 
-    def detail(self) -> dict[str, Any]:
-        status = super().detail()
+    def detail(self) -> CollectiveSection:
+        return {**super().detail(), **self._rounds_detail()}
+
+    def _rounds_detail(self) -> CollectiveSection:
         peer = self._peer
         replica = self._model
         if peer is None or replica is None:
-            return status
+            return {}
         core = peer.core
         now_s = trio.current_time()
         last_s = core.state.last_round_s
         exchanged = peer.bytes_exchanged
-        status |= peer.workload.detail() | peer.defence.detail()
-        return status | {
+        status: CollectiveSection = {
             "samples_trained": self._local.recent.samples_trained,
             "abandoned": [
                 {
                     "step": item.step,
                     "steps": item.steps,
-                    "checkpoint": item.checkpoint and str(item.checkpoint),
+                    "checkpoint": str(item.checkpoint) if item.checkpoint else None,
                 }
                 for item in self._context.checkpoints.abandoned
             ],
@@ -378,6 +380,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             ],
             "members": [{"peer_id": str(who)} for who in core.state.contacts],
         }
+        return {**peer.workload.detail(), **peer.defence.detail(), **status}
 
     # --- the model ---
 

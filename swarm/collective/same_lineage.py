@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 import trio
 
 from murmura.protocols.collective.messages import FragmentStatus, StatusWanted
 from murmura.protocols.ids import PeerID
+from murmura.protocols.status.collective import CollectiveSection
 from murmura.swarm.calls import CALL_FAILURES, Caller
 from murmura.swarm.collective.rpcs import COLLECTIVE
 
@@ -17,7 +18,7 @@ _TIMEOUT_S: Final = 3.0
 
 
 async def same_lineage(
-    caller: Caller, peers: Sequence[PeerID], section: Mapping[str, Any], role: str
+    caller: Caller, peers: Sequence[PeerID], section: CollectiveSection, role: str
 ) -> list[PeerID]:
     """Return the peers whose state is ours or descends from it. Others may list discarded work."""
     if not section.get("fragments"):

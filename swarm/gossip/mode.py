@@ -17,6 +17,7 @@ from torch import Tensor
 from murmura.protocols.founding import MODEL_HOLDER
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.shown import counted
+from murmura.protocols.status.gossip import GossipSection
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.gossip.arithmetic import Averaging
 from murmura.swarm.gossip.info import MODE, MODEL
@@ -177,16 +178,18 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             samples_trained=self._local.recent.samples_trained,
         )
 
-    def detail(self) -> dict[str, Any]:
-        status = super().detail()
+    def detail(self) -> GossipSection:
+        return {**super().detail(), **self._exchange_detail()}
+
+    def _exchange_detail(self) -> GossipSection:
         peer = self._peer
         models = self._model
         if peer is None or models is None:
-            return status
+            return {}
         now_s = trio.current_time()
         neighbours = list(peer.core.neighbourhood.in_order())
         scales = self._averaging.scales if self._averaging is not None else ()
-        return status | {
+        return {
             "epoch": peer.core.status.epoch,
             "snapshots": peer.snapshots_taken,
             "started_from": str(peer.started_from) if peer.started_from else None,

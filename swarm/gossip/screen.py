@@ -17,6 +17,7 @@ from torch import Tensor
 from murmura.protocols.gossip.messages import UNTESTED, SelfTest
 from murmura.protocols.gossip.trust import GAINS, SAME_DATA, Finding, OwnLoss, Trust, probe_rows
 from murmura.protocols.ids import PeerID
+from murmura.protocols.status.mode import SuspectRow
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.sequences import IGNORED
 from murmura.swarm.gossip.arithmetic import distance
@@ -83,7 +84,7 @@ class Screen:
         """As `Trust.refused`. Any thread may read it."""
         return self._trust.refused
 
-    def suspects(self) -> list[dict[str, str]]:
+    def suspects(self) -> list[SuspectRow]:
         """Return `refused` as rows of the status."""
         return [{"peer_id": str(peer), "reason": reason} for peer, reason in self.refused.items()]
 

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
+from murmura.protocols.status.mode import SampleRow
 from murmura.swarm.kinds.models.base import Writer
 from murmura.swarm.planning.watching import SAMPLE_SHARE
 
@@ -29,6 +30,9 @@ class Sample:
     prompt: str
     """The prompt, from the run's data."""
     text: str
+
+    def status(self, step: int) -> SampleRow:
+        return {"step": step, "prompt": self.prompt, "text": self.text}
 
 
 class Turns:

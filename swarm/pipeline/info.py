@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
+from murmura.protocols.status.pipeline import HandoverStatus, PipelineSection
 from murmura.swarm.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.pipeline.planning.defaults import DEFAULT_TABLE, prepare_failover
@@ -58,25 +58,32 @@ def checkpoint_parts(run: RunSpec) -> tuple[str, ...]:
     return tuple(f"stage/{stage}" for stage in range(pipeline_of(run).stages))
 
 
-def waits_for(section: Mapping[str, Any]) -> str:
+def waits_for(section: PipelineSection) -> str:
     """Describe what a draining member is waiting for."""
     if not section.get("member"):
         return ""
-    if remaining := (section.get("copies") or {}).get("only_here"):
-        return f"handing over what no other member has: {'; '.join(remaining)}"
-    if handover := (section.get("copies") or {}).get("handover"):
-        if handover["needs_weights"] and handover["sent_bytes"] == handover["total_bytes"]:
-            return "handing over this stage's weights of the base model, which no other member has"
-        sent, total = (handover[key] / 1e6 for key in ("sent_bytes", "total_bytes"))
-        return f"handing over stage {section['stage']}: {sent:.1f} of {total:.1f} MB"
-    if section.get("copies") and section["members_by_stage"][section["stage"]] == 1:
-        return "; ".join((f"handing over stage {section['stage']}", *section.get("problems", ())))
+    stage = section.get("stage")
+    if copies := section.get("copies"):
+        if remaining := copies.get("only_here"):
+            return f"handing over what no other member has: {'; '.join(remaining)}"
+        if handover := copies.get("handover"):
+            return _handover_text(handover, stage)
+        is_only_host = stage is not None and section["members_by_stage"][stage] == 1
+        if is_only_host:
+            return "; ".join((f"handing over stage {stage}", *section.get("problems", ())))
     if section.get("asked_to_stay"):
-        return f"this is the last replica of stage {section['stage']}, and the run cannot continue without it: waiting for another node to fetch it"
+        return f"this is the last replica of stage {stage}, and the run cannot continue without it: waiting for another node to fetch it"
     reason = section.get("waiting_for")
     return "waiting for the members to release this node" + (
         f"; they are waiting for {reason}" if reason else ""
     )
+
+
+def _handover_text(handover: HandoverStatus, stage: int | None) -> str:
+    sent, total = handover["sent_bytes"], handover["total_bytes"]
+    if handover["needs_weights"] and sent == total:
+        return "handing over this stage's weights of the base model, which no other member has"
+    return f"handing over stage {stage}: {sent / 1e6:.1f} of {total / 1e6:.1f} MB"
 
 
 def nodes_to_start(run: RunSpec) -> int:

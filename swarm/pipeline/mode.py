@@ -33,6 +33,7 @@ from murmura.protocols.run.judging import background_of, loss_limits
 from murmura.protocols.run.overfitting import rival_of
 from murmura.protocols.staged_inference.calls import GENERATE_SERVICE
 from murmura.protocols.state_calls import STATE_SERVICE
+from murmura.protocols.status.pipeline import PipelineSection, StagesStatus
 from murmura.swarm.answers.final import FinalScore
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
@@ -445,10 +446,10 @@ class PipelineMode:
     def final_name(self) -> str | None:
         return f"term {term_of_step(self._last)}" if self._last is not None else None
 
-    def detail(self) -> dict[str, Any]:
+    def detail(self) -> PipelineSection:
         rate = self._times.samples_per_second
         host = self._peer.host if self._peer is not None else None
-        status: dict[str, Any] = {
+        status: PipelineSection = {
             "device": str(host.stage.device) if host is not None else None,
             "tokens_per_second": None if rate is None else round(rate * self._tokens_per_sample, 1),
             "data_problem": self._data_problem or None,
@@ -458,16 +459,21 @@ class PipelineMode:
             "taught_sample": self._samples.latest_taught,
         }
         if self._generation is not None:
-            status |= self._generation.server.status()
+            status = {**status, **self._generation.server.status()}
         peer = self._peer
         if peer is None or self._resources is None:
             return status
-        status |= membership_status(peer)
-        status |= copies_status(self._copying, peer.ledger, self._holders, self._context.unix_s())
-        status |= self._audits.status(self._audit_store.outcomes) if self._audits else NO_AUDITS
-        if self._monitor is not None:
-            status |= self._monitor.status(status["copies"])
-        return status | hosting_status(peer, self._resources.compute)
+        copies = copies_status(self._copying, peer.ledger, self._holders, self._context.unix_s())
+        audits = self._audits.status(self._audit_store.outcomes) if self._audits else NO_AUDITS
+        stages: StagesStatus = self._monitor.status(copies["copies"]) if self._monitor else {}
+        return {
+            **status,
+            **membership_status(peer),
+            **copies,
+            **audits,
+            **stages,
+            **hosting_status(peer, self._resources.compute),
+        }
 
     def parts(self) -> Sequence[Part]:
         parts = self._peer.state.parts() if self._peer is not None else ()

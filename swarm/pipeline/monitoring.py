@@ -6,7 +6,7 @@ import math
 import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -24,6 +24,14 @@ from murmura.protocols.pipeline.performance import (
 )
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import Member, Record
+from murmura.protocols.status.pipeline import (
+    BottleneckRow,
+    CopiesSummary,
+    RecutAdvice,
+    StageHostRow,
+    StageRow,
+    StagesStatus,
+)
 from murmura.swarm.calls import Caller, Incoming
 from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.pipeline.peer import PipelinePeer
@@ -80,7 +88,7 @@ class Monitor:
         self._costs = stage_costs(self._run)
         self._meter = StepMeter()
         self._reports: dict[PeerID, Performance] = {}
-        self._suggestion: dict[str, Any] | None = None
+        self._suggestion: RecutAdvice | None = None
         self._changed = trio.Event()
 
     # --- reports ---
@@ -138,7 +146,7 @@ class Monitor:
             return replace(report, stage=hosted.stage)
         return replace(report, is_loading=self._is_advancing())
 
-    def _suggest(self) -> dict[str, Any] | None:
+    def _suggest(self) -> RecutAdvice | None:
         record = self._peer.ledger.record
         step_s = self._meter.step_s
         if not (can_recut(self._run) and record and step_s):
@@ -164,7 +172,7 @@ class Monitor:
         hosts = ", ".join(f"{host.peer.short} (stage {host.stage})" for host in self._loading)
         return hosts and f"the weights to download and load on {hosts}"
 
-    def status(self, copies: Mapping[str, Any] | None) -> dict[str, Any]:
+    def status(self, copies: CopiesSummary | None) -> StagesStatus:
         """Return the keys of the status section that describe the stages, given its `copies`."""
         ledger = self._peer.ledger
         if ledger.record is None:
@@ -182,7 +190,7 @@ class Monitor:
             limit = missing or bottleneck_of(self._run, timings)
         return {
             "stages": [
-                self._stage_row(stage, peers, timings[stage]) | _copies_row(copies, stage)
+                self._stage_row(stage, peers, timings[stage], copies)
                 for stage, peers in enumerate(hosts)
             ],
             "bottleneck": _bottleneck_row(limit) if limit else None,
@@ -205,9 +213,14 @@ class Monitor:
         return Bottleneck("missing_host", f"{text}, and needs its state", stage, holder)
 
     def _stage_row(
-        self, stage: int, hosts: Collection[PeerID], timings: Mapping[PeerID, Timing]
-    ) -> dict[str, Any]:
+        self,
+        stage: int,
+        hosts: Collection[PeerID],
+        timings: Mapping[PeerID, Timing],
+        copies: CopiesSummary | None,
+    ) -> StageRow:
         layers = stage_cut(self._run, stage).layers
+        newest = copies["stages"][stage] if copies else None
         return {
             "stage": stage,
             "first_layer": layers.start,
@@ -215,25 +228,20 @@ class Monitor:
             "busy_share": busy_share(timings) if timings else None,
             "link_share": max((timing.link_share for timing in timings.values()), default=None),
             "hosts": [_host_row(peer, timings.get(peer)) for peer in hosts],
+            "copies": len(newest["holders"]) if newest else 0,
+            "copy_step": newest["step"] if newest else None,
         }
 
 
-def _copies_row(copies: Mapping[str, Any] | None, stage: int) -> dict[str, Any]:
-    if copies is None:
-        return {"copies": 0, "copy_step": None}
-    newest = copies["stages"][stage]
-    return {"copies": len(newest["holders"]), "copy_step": newest["step"]}
-
-
-def _host_row(peer: PeerID, timing: Timing | None) -> dict[str, Any]:
+def _host_row(peer: PeerID, timing: Timing | None) -> StageHostRow:
     return {
         "peer_id": str(peer),
-        "busy_share": timing and timing.busy_share,
-        "link_share": timing and timing.link_share,
-        "layers_per_second": timing and timing.layers_per_second,
+        "busy_share": timing.busy_share if timing else None,
+        "link_share": timing.link_share if timing else None,
+        "layers_per_second": timing.layers_per_second if timing else None,
     }
 
 
-def _bottleneck_row(limit: Bottleneck) -> dict[str, Any]:
+def _bottleneck_row(limit: Bottleneck) -> BottleneckRow:
     peer = str(limit.peer) if limit.peer else None
     return {"kind": limit.kind, "stage": limit.stage, "peer_id": peer, "text": limit.text}

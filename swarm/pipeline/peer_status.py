@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
+from murmura.protocols.status.pipeline import HostingStatus, MembershipStatus
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.peer import PipelinePeer
 
 
-def membership_status(peer: PipelinePeer) -> dict[str, Any]:
+def membership_status(peer: PipelinePeer) -> MembershipStatus:
     ledger = peer.ledger
     return {
         "stage": ledger.member.stage if ledger.member is not None else None,
@@ -34,7 +33,7 @@ def membership_status(peer: PipelinePeer) -> dict[str, Any]:
     }
 
 
-def hosting_status(peer: PipelinePeer, compute: ComputeThread) -> dict[str, Any]:
+def hosting_status(peer: PipelinePeer, compute: ComputeThread) -> HostingStatus:
     if peer.host is None:
         return {}
     ledger = peer.ledger

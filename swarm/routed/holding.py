@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 import trio
 
 from murmura.protocols.routed.card import Card, by_name, expert_name
+from murmura.protocols.status.routed import HoldingSection
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.mode import NotReadyError, RunContext
 from murmura.swarm.resources import Resources
@@ -106,7 +107,7 @@ class Holding:
             with trio.move_on_after(_LEAVE_S):
                 await replication.leave()
 
-    def detail(self) -> dict[str, Any]:
+    def detail(self) -> HoldingSection:
         if self.replication is None:
             return {}
         catalog = self.replication.catalog

@@ -14,6 +14,7 @@ import trio
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.routed.card import Card
+from murmura.protocols.status.routed import RoutedSection
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.mode import ExportRefusedError, NotReadyError, Progress, RunContext
@@ -209,8 +210,9 @@ class RoutedMode:
             warnings=(*local.warnings, *warnings),
         )
 
-    def detail(self) -> dict[str, Any]:
-        return {"own_data": []} | self._local.detail() | self._holding.detail()
+    def detail(self) -> RoutedSection:
+        defaults: RoutedSection = {"own_data": []}
+        return {**defaults, **self._local.detail(), **self._holding.detail()}
 
     def parts(self) -> Sequence[Part]:
         return self._training.parts()

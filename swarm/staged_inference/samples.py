@@ -9,16 +9,16 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import trio
 from torch import Tensor
 
 from murmura.protocols.answers import Answers
 from murmura.protocols.run import RunSpec
-from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.staged_inference.route import GenerationError
+from murmura.protocols.status.mode import SampleRow
 from murmura.protocols.validation import Validation
 from murmura.swarm.answers import general
 from murmura.swarm.answers.subject import Reading, Subject
@@ -59,8 +59,8 @@ class Samples:
 
     def __init__(self, is_scoring: Callable[[], bool] = lambda: False) -> None:
         self._is_scoring = is_scoring
-        self.latest: dict[str, Any] | None = None
-        self.latest_taught: dict[str, Any] | None = None
+        self.latest: SampleRow | None = None
+        self.latest_taught: SampleRow | None = None
         self._due = trio.Event()
         self._next_s = 0.0
 
@@ -101,8 +101,8 @@ class Samples:
                 continue
             # All members sample, but a token occupies only one of them at a time.
             self._next_s = began_s + (trio.current_time() - began_s) / SAMPLE_SHARE
-            self.latest = {"step": swarm.step, **encode(sample)}
-            self.latest_taught = {"step": swarm.step, **encode(taught[0])} if taught else None
+            self.latest = sample.status(swarm.step)
+            self.latest_taught = taught[0].status(swarm.step) if taught else None
             log.info("sample: step=%d text=%s", swarm.step, shown(sample.text))
             return writer.pinned
         return False

@@ -19,6 +19,7 @@ from murmura.protocols.run.model import LayeredModelSpec
 from murmura.protocols.staged_inference.calls import Call, FeedCall, ReleaseCall, Shapes
 from murmura.protocols.staged_inference.priority import Priority
 from murmura.protocols.staged_inference.sessions import RefusedError, Sessions
+from murmura.protocols.status.pipeline import GenerationStatus
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.compute import ComputeThread
@@ -101,7 +102,7 @@ class GenerationServer:
         self._tokens = 0
         self._priority = Priority()
 
-    def status(self) -> dict[str, int]:
+    def status(self) -> GenerationStatus:
         served = self._served
         return {
             "generation_sessions": len(served.sessions) if served else 0,

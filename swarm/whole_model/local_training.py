@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
 
 import trio
 from torch import Tensor
@@ -13,8 +12,8 @@ from torch import Tensor
 from murmura.protocols.answers import Answers, Earlier
 from murmura.protocols.divergence import HALTED, Divergence
 from murmura.protocols.run.overfitting import rival_of
-from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
+from murmura.protocols.status.mode import LocalTrainingStatus, SampleRow
 from murmura.protocols.validation import Validation
 from murmura.swarm.answers.final import FinalScore
 from murmura.swarm.answers.subject import Subject
@@ -64,10 +63,10 @@ class LocalTraining:
         """Why this node cannot train."""
         self.recent = RecentBatches(context.run.training.batch)
         self.evaluation: Evaluation | None = None
-        self.sample: dict[str, Any] | None = None
+        self.sample: SampleRow | None = None
         """The latest generated sample, with its step."""
         self.score = FinalScore(context.run, context.folder, final_model, context.checkpoints.store)
-        self._taught_sample: dict[str, Any] | None = None
+        self._taught_sample: SampleRow | None = None
         self._data_report: list[str] = []
         self._advice: tuple[str, ...] = ()
 
@@ -162,11 +161,11 @@ class LocalTraining:
     def evaluated(self, evaluation: Evaluation, step: int | None) -> None:
         """Show an evaluation and its samples in the status."""
         self.evaluation = evaluation
-        if evaluation.sample is None:
+        if evaluation.sample is None or step is None:
             return
-        self.sample = {"step": step, **encode(evaluation.sample)}
+        self.sample = evaluation.sample.status(step)
         taught = evaluation.taught_sample
-        self._taught_sample = {"step": step, **encode(taught)} if taught else None
+        self._taught_sample = taught.status(step) if taught else None
         # Logs are often collected elsewhere.
         text = "(private)" if self._run.has_own_data else shown(evaluation.sample.text)
         loss = f" loss={evaluation.loss:.4g}" if evaluation.has_loss else ""
@@ -263,18 +262,20 @@ class LocalTraining:
             warnings=(*self._advice, *(self.learner.warnings if self.learner else ())),
         )
 
-    def detail(self) -> dict[str, Any]:
+    def detail(self) -> LocalTrainingStatus:
         devices = [str(self.learner.flat.device)] if self.learner else []
         devices += self._workers.active if self._workers else ()
-        return {
+        status: LocalTrainingStatus = {
             "device": ",".join(devices) or None,
             "devices": len(devices),
             "worker_restarts": self._workers.restarts if self._workers else 0,
             "sample": self.sample,
             "taught_sample": self._taught_sample if self.sample else None,
             "data_problem": self.problem or None,
-            **({"own_data": self._data_report} if self._data_report else {}),
         }
+        if self._data_report:
+            status["own_data"] = self._data_report
+        return status
 
     @property
     def _workers(self) -> FurtherDevices | None:

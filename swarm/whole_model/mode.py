@@ -20,6 +20,7 @@ from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.run.judging import background_of
+from murmura.protocols.status.mode import WholeModelSection
 from murmura.swarm.answers.final import whole_run_seconds
 from murmura.swarm.calls.endpoints import HEADER_BYTES, Endpoint
 from murmura.swarm.export.stored_model import StoredModel
@@ -402,13 +403,19 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             problems=problems,
         )
 
-    def detail(self) -> dict[str, Any]:
+    def detail(self) -> WholeModelSection:
         evaluation = self._local.evaluation
-        return self._local.detail() | {
+        return {
+            **self._local.detail(),
             "accuracy": evaluation.accuracy if evaluation else None,
             "partition": self._share.partition if self._share is not None else None,
             "training_seconds": round(self._model.training_seconds, 4) if self._model else 0.0,
+            **self._script_detail(),
         }
+
+    def _script_detail(self) -> WholeModelSection:
+        """Return the keys that differ when a script trains the model."""
+        return {}
 
     async def _write_best(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the model with the lowest validation loss. Raises CheckpointRefusedError."""

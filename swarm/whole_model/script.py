@@ -12,6 +12,7 @@ import trio
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode
+from murmura.protocols.status.mode import WholeModelSection
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.mode import Progress, RunContext
 from murmura.swarm.resources import Resources
@@ -90,11 +91,15 @@ class ScriptMode(WholeModelMode[ModelT, PeerT]):
             return progress
         return dataclasses.replace(progress, warnings=(*progress.warnings, *self._monitor.warnings))
 
-    def detail(self) -> dict[str, Any]:
+    def _script_detail(self) -> WholeModelSection:
         learner = self._attached
-        devices = {"device": str(learner.flat.device), "devices": learner.step_size.ranks}
-        reward = {} if learner.reward is None else {"reward": learner.reward}
-        return super().detail() | devices | reward
+        status: WholeModelSection = {
+            "device": str(learner.flat.device),
+            "devices": learner.step_size.ranks,
+        }
+        if learner.reward is not None:
+            status["reward"] = learner.reward
+        return status
 
     async def _prepare(self, resources: Resources, *, founds: bool) -> bool:
         """The script has already built the model."""

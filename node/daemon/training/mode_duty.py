@@ -61,4 +61,4 @@ class DutyService:
         return self.duty if isinstance(self.duty, Publishing) else None
 
     def status(self) -> dict[str, Any]:
-        return self.duty.detail()
+        return dict(self.duty.detail())

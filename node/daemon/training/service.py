@@ -382,7 +382,7 @@ class TrainingService:
             | {"final_sha256": self._ending.sha256 or None}
             | {"forecast": [dataclasses.asdict(part) for part in self._forecasts]}
             | ({"shards": self._files.shards.feed.detail()} if self._files.shards else {})
-            | self._mode.detail()
+            | dict(self._mode.detail())
         )
 
     def _validation_status(self) -> dict[str, Any]:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from torch import Tensor
 
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.ids import PeerID
+from murmura.protocols.status.collective import DefenceStatus
 from murmura.swarm.collective.defences.base import Defence
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.replica.verified import VerifiedLoop
@@ -68,7 +68,7 @@ class Audit(Defence):
     def used(self, members: Sequence[PeerID], stated: Sequence[float]) -> list[float]:
         return self._loop.worked.weights([member_name(peer) for peer in members], stated)
 
-    def detail(self) -> dict[str, Any]:
+    def detail(self) -> DefenceStatus:
         return {"work_used": self.is_used(self._me)}
 
     async def _recompute(self, lineage_hash: bytes, peer: PeerID, steps: int) -> Tensor | None:

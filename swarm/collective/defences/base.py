@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from torch import Tensor
 
@@ -14,6 +13,7 @@ from murmura.protocols.collective.events import BeginRound, Contest, FetchState
 from murmura.protocols.collective.plan import Plan
 from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.ids import PeerID
+from murmura.protocols.status.collective import DefenceStatus
 from murmura.swarm.averaging.all_reduce import Averaged, Averager
 from murmura.swarm.averaging.commitments import Committer
 from murmura.swarm.averaging.encoded import Vector
@@ -110,5 +110,5 @@ class Defence:
         """Whether the other members reject this peer's updates."""
         return False
 
-    def detail(self) -> dict[str, Any]:
+    def detail(self) -> DefenceStatus:
         return {}

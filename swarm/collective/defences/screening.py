@@ -15,7 +15,7 @@ from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Final
 
 import trio
 from torch import Tensor
@@ -37,6 +37,8 @@ from murmura.protocols.collective.trust import FAULTS_MAX, Trust
 from murmura.protocols.collective.votes import Tally, Vote, VoteWanted
 from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
+from murmura.protocols.status.collective import DefenceStatus
+from murmura.protocols.status.mode import SuspectRow
 from murmura.swarm.averaging.all_reduce import Averaged, Averager
 from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.averaging.inputs import size_of
@@ -142,7 +144,7 @@ class Screening(Defence):
     def is_distrusted(self) -> bool:
         return self.trust.is_distrusted
 
-    def detail(self) -> dict[str, Any]:
+    def detail(self) -> DefenceStatus:
         return {"rounds_rejected": self.rejected, "suspects": self.suspects()}
 
     async def guard(self, own: Submission, average: Callable[[], Awaitable[Averaged]]) -> Averaged:
@@ -318,7 +320,7 @@ class Screening(Defence):
                 return ballot.vote
         return Vote()
 
-    def suspects(self) -> list[dict[str, Any]]:
+    def suspects(self) -> list[SuspectRow]:
         """Return a status row for each member whose work is not fully used."""
         trust = self.trust
         return [

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any
 
 import trio
 
@@ -24,6 +23,7 @@ from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.core import Trained
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
+from murmura.protocols.status.collective import WorkloadStatus
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.replica.rounds import Mean
 from murmura.swarm.learner.model import TrainedBatch
@@ -113,5 +113,5 @@ class Workload(ABC):
     def annotate(self, progress: Progress) -> Progress:
         return progress
 
-    def detail(self) -> dict[str, Any]:
+    def detail(self) -> WorkloadStatus:
         return {}

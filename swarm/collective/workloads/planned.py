@@ -6,7 +6,7 @@ import functools
 import math
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -33,6 +33,7 @@ from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.collective.state import PeerOptions
 from murmura.protocols.core import Trained
 from murmura.protocols.ids import PeerID
+from murmura.protocols.status.collective import WorkloadStatus
 from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.replica.rounds import Mean
@@ -145,7 +146,7 @@ class PlannedWorkload(Workload):
         if self._is_stranded:
             raise NotReadyError("this node could not take the run over")
 
-    def detail(self) -> dict[str, Any]:
+    def detail(self) -> WorkloadStatus:
         plan = self._assignment.plan
         share = None if self.core.finished else self._assignment.share
         return {

@@ -11,12 +11,13 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 import trio
 
 from murmura.protocols.run.files import NamedFile
 from murmura.protocols.shown import counted
+from murmura.protocols.status.mode import ShardsStatus
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.shards.cache import CacheFullError
 from murmura.swarm.data.shards.lookahead import Download, downloads, expected_blocks
@@ -174,7 +175,7 @@ class Feed:
             else ()
         )
 
-    def detail(self) -> dict[str, Any]:
+    def detail(self) -> ShardsStatus:
         if (text := self._text) is None:
             return {}
         return {

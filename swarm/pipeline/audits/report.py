@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from murmura.protocols.model_standing import Steps, unchecked_notice
 from murmura.protocols.pipeline.audits.account import steps_of
@@ -13,9 +13,10 @@ from murmura.protocols.pipeline.audits.core import Audits
 from murmura.protocols.pipeline.audits.disputes import Statement, Suspension, is_undone
 from murmura.protocols.pipeline.audits.messages import Finding, Obstacle, Outcome
 from murmura.protocols.shown import duration
+from murmura.protocols.status.pipeline import AuditsStatus, AuditSubjectRow, StageAuditRow
 from murmura.swarm.mode import RunContext
 
-NO_AUDITS: Final[dict[str, Any]] = {"audits_passed": 0, "audits_failed": 0, "audits": None}
+NO_AUDITS: Final[AuditsStatus] = {"audits_passed": 0, "audits_failed": 0, "audits": None}
 _MISSES_SHOWN: Final = 2
 """One audit without a verdict is normal when members come and go."""
 _OBSTACLES: Final[Mapping[Obstacle, str]] = {
@@ -88,7 +89,7 @@ class AuditReport:
         earlier = (work for work in core.account.unchecked if work.first <= audited_step)
         return steps_of(w for w in earlier if core.is_settled or (w.host and w.host not in view))
 
-    def status(self, outcomes: Mapping[Outcome, int]) -> dict[str, Any]:
+    def status(self, outcomes: Mapping[Outcome, int]) -> AuditsStatus:
         """Return the keys for the mode's status section."""
         core = self.core
         return {
@@ -99,17 +100,17 @@ class AuditReport:
                 "stages": list(map(self._stage_row, range(len(core.stages)))),
                 "unchecked_steps": list(map(list, steps_of(core.account.unchecked))),
                 "accusations": [
-                    _subject_row(each.finding) | {"accuser": str(each.peer)}
+                    {**_subject_row(each.finding), "accuser": str(each.peer)}
                     for each in core.accusations
                 ],
                 "suspensions": [
-                    _subject_row(each) | {"remaining_seconds": round(self._remaining_s(each))}
+                    {**_subject_row(each), "remaining_seconds": round(self._remaining_s(each))}
                     for each in core.suspensions
                 ],
             },
         }
 
-    def _stage_row(self, stage: int) -> dict[str, Any]:
+    def _stage_row(self, stage: int) -> StageAuditRow:
         audit = self.core.stages[stage]
         return {
             "stage": stage,
@@ -161,7 +162,7 @@ class AuditReport:
         return f"{text}; the owner's {remedy}"
 
 
-def _subject_row(item: Finding | Suspension) -> dict[str, Any]:
+def _subject_row(item: Finding | Suspension) -> AuditSubjectRow:
     subject = item.subject
     return {
         "peer_id": str(subject.host),

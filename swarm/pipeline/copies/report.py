@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from murmura.protocols.pipeline.copies.core import Copies
 from murmura.protocols.pipeline.copies.messages import Copy
 from murmura.protocols.pipeline.holders import Holders
 from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.shown import counted, duration
+from murmura.protocols.status.pipeline import CopiesStatus, HandoverStatus, StageCopyRow
 from murmura.swarm.pipeline.copies.copying import Copying
 
 
 def copies_status(
     copying: Copying | None, ledger: Ledger, holders: Holders, now_unix_s: float
-) -> dict[str, Any]:
+) -> CopiesStatus:
     """Return the keys for the mode's status section."""
     core = copying.core if copying is not None else None
     stages = range(ledger.settings.stages)
     single = [stage for stage in stages if len(ledger.view.replicas(stage)) == 1]
-    status: dict[str, Any] = {
+    status: CopiesStatus = {
         "copy_sent_bytes": copying.uploads.pacer.sent_bytes if copying is not None else 0,
         "copy_size_bytes": None,
         "copy_recipients": 0,
@@ -36,7 +35,10 @@ def copies_status(
     rows = [_stage_row(core, stage, ages) for stage in stages]
     own = holdings.states(ledger.member.stage) if ledger.member is not None else []
     step = holdings.complete.step if holdings.complete else None
-    return status | {
+    waits_for_operator = core.wait_s is not None and core.waiting.needs_operator
+    wait_s = None if waits_for_operator else core.wait_s
+    return {
+        **status,
         "copy_size_bytes": min((copy.byte_count for copy in own), default=None),
         "copy_recipients": sum(
             holdings.inventories[peer].built != holdings.situation.built
@@ -51,11 +53,9 @@ def copies_status(
                 {"stage": stage, "peer_id": min(map(str, holders.of(stage)), default=None)}
                 for stage in holdings.lost
             ],
-            "wait_seconds": None
-            if core.wait_s is None or core.waiting.needs_operator
-            else round(core.wait_s),
+            "wait_seconds": None if wait_s is None else round(wait_s),
             "only_here": copying.remaining,
-            "handover": core.handover and _handover_row(copying, core, core.handover),
+            "handover": _handover_row(copying, core, core.handover) if core.handover else None,
         },
     }
 
@@ -84,7 +84,7 @@ def cost_of_forcing(core: Copies | None) -> str:
     return f"{lost} of training: the run returns to step {step:,}"
 
 
-def _stage_row(core: Copies, stage: int, ages: dict[int, float]) -> dict[str, Any]:
+def _stage_row(core: Copies, stage: int, ages: dict[int, float]) -> StageCopyRow:
     """Describe a stage's newest copy on other machines than its hosts."""
     holdings = core.holdings
     elsewhere = {
@@ -102,7 +102,7 @@ def _stage_row(core: Copies, stage: int, ages: dict[int, float]) -> dict[str, An
     }
 
 
-def _handover_row(copying: Copying, core: Copies, copy: Copy) -> dict[str, Any]:
+def _handover_row(copying: Copying, core: Copies, copy: Copy) -> HandoverStatus:
     sent = {p: at.offset for p, at in copying.uploads.positions.items() if at.copy == copy}
     sent |= dict.fromkeys(core.recipients, copy.byte_count)
     staying = core.holdings.staying
