@@ -11,11 +11,13 @@ import random
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast, runtime_checkable
 
 import trio
 
 from murmura.protocols.errors import ProtocolError
+from murmura.protocols.status.node import Sections, named_sections
+from murmura.protocols.status.services import ServiceSection
 from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.mode import Progress, RestartNeededError
 
@@ -52,8 +54,8 @@ class Service(Protocol):
         """
         ...
 
-    def status(self) -> dict[str, Any]:
-        """Plain data for `murmura status --json`, from memory: never waits."""
+    def status(self) -> Mapping[str, object]:
+        """Return its section of `protocols.status.node.Sections`, from memory: never waits."""
         ...
 
 
@@ -109,14 +111,14 @@ class Supervised:
         self.training = self.service if isinstance(self.service, Trains) else None
         self.computing = self.service if isinstance(self.service, Computes) else None
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> Mapping[str, object]:
         """The service's own status with what the supervisor knows."""
-        return {
-            **self.service.status(),
+        supervision: ServiceSection = {
             "up": self.up,
             "restarts": self.restarts,
             "last_error": self.last_error or None,
         }
+        return {**self.service.status(), **supervision}
 
 
 class ServiceGroup:
@@ -141,11 +143,17 @@ class ServiceGroup:
     def activities(self) -> list[Activity]:
         return [each for m in self._members if m.computing for each in m.computing.activities()]
 
-    def described_peers(self) -> dict[str, dict[str, Any]]:
+    def status(self, *, only: str | None = None) -> Sections:
+        """Return the section of each service, or only of the one with that name."""
+        wanted = (member for member in self._members if only in (None, member.service.name))
+        # mypy cannot relate a service's name to its type, so a test of real statuses does.
+        return cast("Sections", {member.service.name: member.status() for member in wanted})
+
+    def described_peers(self) -> dict[str, dict[str, object]]:
         """Merge the `members` lists of the services' statuses by `peer_id`."""
-        merged: dict[str, dict[str, Any]] = {}
-        for member in self._members:
-            for row in member.service.status().get("members", ()):
+        merged: dict[str, dict[str, object]] = {}
+        for section in named_sections(self.status()).values():
+            for row in section.get("members", ()):
                 facts = {key: value for key, value in row.items() if key != "peer_id"}
                 merged.setdefault(row["peer_id"], {}).update(facts)
         return merged

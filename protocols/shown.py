@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, TypeVar
+
+_Plain = TypeVar("_Plain")
 
 
 def shown(text: str) -> str:
@@ -18,14 +20,19 @@ def shown_lines(text: str) -> str:
     return "\n".join(shown(line) for line in text.split("\n"))
 
 
-def shown_all(data: Any) -> Any:
-    """Apply `shown` to every string in plain data, including keys."""
+def shown_all(data: _Plain) -> _Plain:
+    """Return a copy of plain data, with `shown` applied to every string, including keys."""
+    escaped: _Plain = _escaped(data)
+    return escaped
+
+
+def _escaped(data: Any) -> Any:
     if isinstance(data, str):
         return shown(data)
     if isinstance(data, dict):
-        return {shown_all(key): shown_all(value) for key, value in data.items()}
+        return {_escaped(key): _escaped(value) for key, value in data.items()}
     if isinstance(data, list | tuple):
-        return [shown_all(item) for item in data]
+        return [_escaped(item) for item in data]
     return data
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, runtime_checkable
 
@@ -24,6 +24,7 @@ from murmura.protocols.links import IsRelayed, nobody_is_relayed
 from murmura.protocols.model_standing import ModelStanding
 from murmura.protocols.ports import Directory, Host, Signer, VerifySignature
 from murmura.protocols.run import RunSpec
+from murmura.protocols.status.mode import ProgressStatus
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.source import DataSource, LocalSource, RunData
 from murmura.swarm.files.giving import GivenFiles
@@ -284,6 +285,29 @@ class Progress:
     """Advice that does not make the node unhealthy."""
     disputed: bool = False
     """A host is accused of wrong results, so even the last step may be undone."""
+
+    def status(self) -> ProgressStatus:
+        return {
+            "in_run": self.in_run,
+            "role": self.role,
+            "step": self.step,
+            "steps": self.steps,
+            "finished": self.finished,
+            "loss": self.loss,
+            "held_out_loss": self.held_out_loss,
+            "answers": asdict(self.answers) if self.answers else None,
+            "samples_trained": self.samples_trained,
+            "samples_per_second": self.samples_per_second,
+            "steps_per_second": self.steps_per_second,
+            "speedup": self.speedup,
+            "peers": self.peers,
+            "waiting_for": self.waiting_for,
+            "resting": self.resting,
+            "problems": list(self.problems),
+            "diverged": self.diverged,
+            "warnings": list(self.warnings),
+            "disputed": self.disputed,
+        }
 
 
 class Mode(Protocol):

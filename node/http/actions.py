@@ -15,6 +15,7 @@ from murmura.node.machine.control.messages import REQUEST_BYTES_MAX, Request
 from murmura.node.machine.control.server import Handler
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.schema import SchemaError, decode
+from murmura.protocols.status.node import NodeStatus
 
 _ACTIONS: Final = frozenset(
     {"pause", "resume", "train_now", "settings", "configure", "invite", "connect"}
@@ -23,7 +24,7 @@ _ACTIONS: Final = frozenset(
 
 
 def add_actions(
-    app: QuartTrio, commands: Mapping[str, Handler], status: Callable[[], dict[str, Any]]
+    app: QuartTrio, commands: Mapping[str, Handler], status: Callable[[], NodeStatus]
 ) -> None:
     app.config["MAX_CONTENT_LENGTH"] = REQUEST_BYTES_MAX
     app.config["BODY_TIMEOUT"] = REQUEST_S

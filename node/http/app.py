@@ -19,12 +19,14 @@ from murmura.node.http.metrics import Metrics
 from murmura.node.http.redaction import without_private_sources
 from murmura.node.machine.control.server import Handler
 from murmura.node.stored.status_view.view import view_of
+from murmura.protocols.status.node import NodeStatus, RunHistory
 
 log = logging.getLogger(__name__)
 
 Problem = Callable[[], str]
 """Returns why a probe fails, or an empty string."""
-Source = Callable[[], dict[str, Any]]
+StatusSource = Callable[[], NodeStatus]
+HistorySource = Callable[[], RunHistory]
 
 _PAGE: Final = {
     "/": "page.html",
@@ -55,8 +57,8 @@ _HEADERS: Final = {
 class Shown:
     """The node's data sources. Each is called on the event loop and reads from memory."""
 
-    status: Callable[[], dict[str, Any]]
-    history: Callable[[], dict[str, list[Any]]]
+    status: StatusSource
+    history: HistorySource
     alive: Problem
     ready: Problem
     started: Problem
@@ -76,13 +78,13 @@ def build_app(shown: Shown, access: Access, *, cookie: str) -> QuartTrio:
 
 
 def build_control_app(
-    *, status: Source, history: Source, commands: Mapping[str, Handler], secret: str
+    *, status: StatusSource, history: HistorySource, commands: Mapping[str, Handler], secret: str
 ) -> QuartTrio:
     """Return the control page. All but its static files need the secret as a Bearer token."""
     hint = "open the link that `murmura status --page` prints"
     app = _guarded_app(Access(token=secret, public=frozenset(_PAGE), token_hint=hint), cookie="")
     _page_files(app, cookie="")
-    _page_data(app, lambda: status() | {"has_controls": True}, history)
+    _page_data(app, lambda: {**status(), "has_controls": True}, history)
     add_actions(app, commands, status)
     return app
 
@@ -184,11 +186,11 @@ def _page_files(app: QuartTrio, cookie: str) -> None:
         return response
 
 
-def _page_data(app: QuartTrio, read_status: Source, read_history: Source) -> None:
+def _page_data(app: QuartTrio, read_status: StatusSource, read_history: HistorySource) -> None:
     @app.get("/api/status")
     async def status() -> Response:
         report = read_status()  # already redacted, so that the view cannot reveal more
-        return _json(report | {"view": asdict(view_of(report))})
+        return _json({**report, "view": asdict(view_of(report))})
 
     @app.get("/api/history")
     async def history() -> Response:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from murmura.protocols.status.node import NodeStatus
+
 HIDDEN: Final = "(shown only on the node's machine)"
 _PUBLIC_TEXT: Final = frozenset(
     {
@@ -40,10 +42,11 @@ _PUBLIC_TEXT: Final = frozenset(
 _OMITTED: Final = ("sample", "taught_sample", "own_data")
 
 
-def without_private_sources(status: dict[str, Any]) -> dict[str, Any]:
+def without_private_sources(status: NodeStatus) -> NodeStatus:
     """Omit the names of a private run's model and data, since any local user can open the page."""
-    run = status["run"]
-    return status | {"run": run | {"model": None, "data": None}} if run["private"] else status
+    if not status["run"]["private"]:
+        return status
+    return {**status, "run": {**status["run"], "model": None, "data": None}}
 
 
 def redacted(value: Any) -> Any:

@@ -18,6 +18,7 @@ from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Host
 from murmura.protocols.schema import SchemaError, Size, decode, encode
+from murmura.protocols.status.services import BansSection
 
 log = logging.getLogger(__name__)
 
@@ -104,7 +105,7 @@ class Banning:
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> BansSection:
         return {"banned": len(self.live())}
 
 

@@ -6,7 +6,7 @@ import random
 import secrets
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import trio
 
@@ -31,6 +31,7 @@ from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.ports import Directory, Host, Signer
 from murmura.protocols.reach import Reach, Way
 from murmura.protocols.replies import Hello
+from murmura.protocols.status.node import HttpStatus
 from murmura.swarm.calls import Caller, Guard, Rates
 from murmura.swarm.calls.pauses import CallPauses
 from murmura.swarm.hosting.progress import TaskProgress
@@ -39,9 +40,9 @@ _LONG_TASK_S: Final = 2.0
 
 
 class ReportsStatus(Protocol):
-    """A component with its own section in the node's status."""
+    """The HTTP server, as far as the node's status needs it."""
 
-    def status(self) -> dict[str, Any]: ...
+    def status(self) -> HttpStatus: ...
 
 
 @dataclass(slots=True, kw_only=True)

@@ -11,7 +11,7 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Protocol
 
 from murmura.node.machine.dht.client import DhtDirectory
 from murmura.node.machine.host.clock import unix_s
@@ -30,6 +30,7 @@ from murmura.node.machine.rented import with_mapped_port
 from murmura.node.services import Service
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Directory, Host
+from murmura.protocols.status.node import TransportStatus
 
 
 async def _nobody() -> Mapping[PeerID, str]:
@@ -90,7 +91,7 @@ class Network:
     """Apply a change of the setting `internet`."""
     use_relay: Callable[[PeerID], Host | None] = lambda relay: None
     """Stop counting a standalone relay as a peer. Return the unfiltered host, if there is one."""
-    transport_status: Callable[[], dict[str, Any]] = dict
+    transport_status: Callable[[], TransportStatus] = TransportStatus
     """Facts about the transport for `status`."""
 
 

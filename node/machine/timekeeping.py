@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -13,6 +13,7 @@ from murmura.protocols.direct_records import SEND_EVERY_S, SERVICE, OwnRecords, 
 from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.public import PublicStatus
+from murmura.protocols.status.services import ClockSection
 from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.calls.rpc import Rpc
@@ -76,7 +77,7 @@ class Timekeeping:
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> ClockSection:
         """Report how often the wall clock has jumped since the node started."""
         return {"times_set": self._times_set, "last_set_by_seconds": self._last_set_by_s}
 

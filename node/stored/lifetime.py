@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.files import write_atomically
@@ -19,6 +19,7 @@ from murmura.node.stored.run.siblings import read_siblings
 from murmura.protocols.contributions.report import Entry, Unit
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.schema import SchemaError, Size, decode, encode
+from murmura.protocols.status.services import LifetimeWork
 
 _FILE: Final = "earlier-work.json"
 
@@ -59,7 +60,7 @@ def remember_work(paths: Paths, run: catalogue.Entry) -> None:
             write_atomically(paths.state_dir / _FILE, json.dumps(plain).encode())
 
 
-def totals(works: Iterable[Work]) -> dict[str, Any]:
+def totals(works: Iterable[Work]) -> LifetimeWork:
     """Return the number of runs and the sum in each unit, for the status."""
     done = [work for work in works if work.amount]
     amounts: Counter[str] = Counter()

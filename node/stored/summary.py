@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -14,13 +13,15 @@ from murmura.node.stored.run import model_store
 from murmura.node.stored.run.disk import tree_bytes
 from murmura.node.stored.run.versions import Version
 from murmura.node.stored.runs import amendments_of, read_stored
+from murmura.node.stored.status_view.sections import section_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
+from murmura.protocols.status.node import NodeStatus
 from murmura.swarm.answers.stored import read_scored
 from murmura.swarm.state.inventory import StoredRun
 
 
-def summarize(entry: Entry, status: Mapping[str, Any] | None = None) -> dict[str, Any]:
+def summarize(entry: Entry, status: NodeStatus | None = None) -> dict[str, Any]:
     """Return a run's row. `status` is that of the running node, whichever run it is in."""
     row: dict[str, Any] = {
         "name": entry.name or None,
@@ -38,7 +39,7 @@ def summarize(entry: Entry, status: Mapping[str, Any] | None = None) -> dict[str
         stored = read_stored(entry.folder, entry.run_id)
         row |= _progress(stored, stored.spec) if stored.spec else {}
     if status is not None and row["running"]:
-        section = status["services"].get(row["mode"], {})
+        section = section_of(status)
         row["step"] = section.get("step") or row["step"]
         row["state"] = "paused" if status["life"]["state"] == "paused" else "running"
     return row

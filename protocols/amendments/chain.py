@@ -18,6 +18,7 @@ from murmura.protocols.ports import Signer, VerifySignature
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.spec import Origin, Revision
 from murmura.protocols.schema import Natural, SchemaError, Size, decode, encode_for_peers
+from murmura.protocols.status.services import AmendmentRow
 
 LENGTH_MAX: Final = 1000
 BYTES_MAX: Final = 1 << 20
@@ -72,7 +73,7 @@ class Entry:
     def summary(self) -> str:
         return self.amendment.summary.removeprefix(CONTINUE)
 
-    def report(self) -> dict[str, object]:
+    def report(self) -> AmendmentRow:
         return {"number": self.number, "step": self.restart_step, "summary": self.summary}
 
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Annotated, Any, Final, Literal, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.names import MachineName
 from murmura.protocols.schema import Natural, Range, Size
+from murmura.protocols.status.services import ContributionsTable
 
 REPORTED_MAX: Final = 200
 REPORT_BYTES_MAX: Final = 64 * 1024
@@ -51,7 +52,7 @@ class ContributionsReport:
     entries: Annotated[tuple[Entry, ...], Size(0, REPORTED_MAX)] = ()
 
 
-def summarize(entries: tuple[Entry, ...], unit: Unit) -> dict[str, Any]:
+def summarize(entries: tuple[Entry, ...], unit: Unit) -> ContributionsTable:
     """Return the table as plain data, for status output and exports."""
     return {
         "unit": unit.name,

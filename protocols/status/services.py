@@ -27,7 +27,7 @@ class ConnectionsSection(ServiceSection):
     replaced: int
 
 
-class DirectoryHealthStatus(TypedDict):
+class DirectoryHealthStatus(ServiceSection):
     state: str
     reason: str
     state_seconds: float
@@ -44,7 +44,7 @@ class DirectoryHealthStatus(TypedDict):
     clock_skew_seconds: float | None
 
 
-class DirectorySection(ServiceSection, DirectoryHealthStatus):
+class DirectorySection(DirectoryHealthStatus):
     pid: int | None
     announced: int
 
@@ -61,14 +61,14 @@ class NoticesSection(ServiceSection):
     problem: str | None
 
 
-class AllowanceStatus(TypedDict, total=False):
+class AllowanceStatus(ServiceSection, total=False):
     """Empty without a monthly limit."""
 
     month_bytes: int
     month_bytes_max: int
 
 
-class PausingSection(ServiceSection, AllowanceStatus):
+class PausingSection(AllowanceStatus):
     paused: bool
     reason: str | None
     until: str | None
@@ -186,7 +186,7 @@ class RefusedCheckpointRow(TypedDict):
     reason: str
 
 
-class CheckpointFilesStatus(TypedDict):
+class CheckpointFilesStatus(ServiceSection):
     newest: str | None
     version: int | None
     age_seconds: float | None
@@ -198,7 +198,7 @@ class CheckpointFilesStatus(TypedDict):
     refused: list[RefusedCheckpointRow]
 
 
-class CheckpointsSection(ServiceSection, CheckpointFilesStatus):
+class CheckpointsSection(CheckpointFilesStatus):
     enabled: bool
     skipped: int
     problem: str | None

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 
 from murmura.protocols.shown import shown
+from murmura.protocols.status.moe import ExpertRow, MoeSection
 
 _SHADES: Final = " ░▒▓█"
 
 
-def heat_lines(section: Mapping[str, Any]) -> Sequence[str]:
+def heat_lines(section: MoeSection) -> Sequence[str]:
     """Return each layer's grid. Darker means more rows, and `!` marks an expert without a host.
 
     The last coordinate runs to the right, all others downwards.
@@ -28,7 +29,7 @@ def heat_lines(section: Mapping[str, Any]) -> Sequence[str]:
     return [*lines, "darker: this node sent more rows; !: no host"]
 
 
-def _shade(row: Mapping[str, Any], most: int) -> str:
+def _shade(row: ExpertRow, most: int) -> str:
     if not row["hosts"] and not row.get("replicas"):
         return " !"
     share = (row["rows"] or 0) / most if most else 0.0

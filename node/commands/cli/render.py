@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 import click
@@ -15,6 +15,7 @@ from murmura.node.stored.status_view.figures import ProgressFigures, figure_text
 from murmura.node.stored.status_view.notices import Notice, abridged, failed_dials
 from murmura.node.stored.status_view.view import StatusView, view_of
 from murmura.protocols.shown import duration, listed, shown_all
+from murmura.protocols.status.node import LimitsStatus, NodeStatus, ResourcesStatus, named_sections
 
 COLOURS: Final = {"good": "green", "idle": "yellow", "bad": "red"}
 _NOTICES_MAX: Final = 3
@@ -23,7 +24,7 @@ _SHOWN: Final = {
     "joining": ("members_known",),
     "contributions": ("unit",),
     "presence": ("responding",),
-    "amendments": ("owner", "problem"),
+    "amendments": ("owner",),
     "clock": ("last_set_by_seconds",),
     "directory": ("state", "dht_peers", "records_stored"),
     "checkpoints": ("newest", "age_seconds", "count", "size_bytes", "problem"),
@@ -31,7 +32,7 @@ _SHOWN: Final = {
 """The keys shown for each service; modes declare their own. --json has everything."""
 
 
-def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterator[str]:
+def status_lines(report: NodeStatus, *, everything: bool = False) -> Iterator[str]:
     """Yield the lines of `murmura status`: progress, model quality, members, then problems.
 
     Args:
@@ -116,11 +117,13 @@ def start_table(start: dict[str, Any]) -> str:
     )
 
 
-def _details(report: dict[str, Any]) -> Iterator[str]:
+def _details(report: NodeStatus) -> Iterator[str]:
     """Yield the values for troubleshooting, which are shown without interpretation."""
     node = report["node"]
-    for name, service in report["services"].items():
+    for name, service in named_sections(report["services"]).items():
         yield from service_lines(name, service)
+        if name == "joining":
+            yield from (f"{'':<10} {failure}" for failure in failed_dials(report["services"]))
     yield f"node       {node['peer_id']}"
     yield resources_line(report["resources"], report["limits"])
     for address in node["addresses"]:
@@ -128,7 +131,7 @@ def _details(report: dict[str, Any]) -> Iterator[str]:
     yield f"version    {node['version']}, up {duration(node['uptime_seconds'])}, process {node['pid']}"
 
 
-def service_lines(name: str, service: dict[str, Any]) -> Iterator[str]:
+def service_lines(name: str, service: Mapping[str, object]) -> Iterator[str]:
     trouble = [] if service["up"] else ["down"]
     trouble += [f"restarted {service['restarts']} times"] if service["restarts"] else []
     shown = MODES[name].shown if name in MODES else _SHOWN.get(name)
@@ -139,11 +142,9 @@ def service_lines(name: str, service: dict[str, Any]) -> Iterator[str]:
         if service.get(key) not in (None, "", []) and not isinstance(service[key], dict)
     ]
     yield f"{name:<10} {', '.join(trouble + facts) or 'up'}"
-    for failure in failed_dials(service):
-        yield f"{'':<10} {failure}"
 
 
-def _value(value: Any) -> str:
+def _value(value: object) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, float):
@@ -153,7 +154,7 @@ def _value(value: Any) -> str:
     return str(value)
 
 
-def resources_line(resources: dict[str, Any], limits: dict[str, Any]) -> str:
+def resources_line(resources: ResourcesStatus, limits: LimitsStatus) -> str:
     memory = resources["memory_bytes"]
     used = "?" if memory is None else f"{memory >> 20} MB"
     bound = limits["memory_max_bytes"]

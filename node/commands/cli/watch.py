@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 from statistics import fmean
-from typing import Any, Final
+from typing import Final
 
 from rich import box
 from rich.columns import Columns
@@ -35,27 +35,28 @@ from murmura.node.machine.host.hints import complete_hints
 from murmura.node.stored.status_view.facts import Fact
 from murmura.node.stored.status_view.figures import figure_text
 from murmura.node.stored.status_view.notices import abridged
-from murmura.node.stored.status_view.sections import Section, section_of
+from murmura.node.stored.status_view.sections import section_of
 from murmura.node.stored.status_view.view import StatusView, view_of
 from murmura.protocols.shown import duration, listed, shown_all
+from murmura.protocols.status.mode import ModeSection
+from murmura.protocols.status.node import NodeStatus, Sections
 
 TURN_S: Final = 1.0
 SEEN_MAX: Final = 600
 """The number of polls that the curves cover."""
 _BARS: Final = " ▁▂▃▄▅▆▇█"
 _ROWS_MAX: Final = 12
-_RUN_RATE: Final = "run_samples_per_second"
 _NOTICES_MAX: Final = 2
 
-Ask = Callable[[], dict[str, Any]]
-Draw = Callable[[StatusView, Section], RenderableType]
+Ask = Callable[[], NodeStatus]
+Draw = Callable[[StatusView, Sections], RenderableType]
 
 
 class Watched:
     """The observations of one node so far, which `screen` renders. No I/O."""
 
     def __init__(self) -> None:
-        self.report: dict[str, Any] | None = None
+        self.report: NodeStatus | None = None
         self._view: StatusView | None = None
         self.gone = ""
         """Why the node does not answer, empty while it does."""
@@ -64,22 +65,23 @@ class Watched:
         self._rate: deque[float] = deque(maxlen=SEEN_MAX)
         self._rate_name = ""
 
-    def saw(self, report: dict[str, Any]) -> None:
+    def saw(self, report: NodeStatus) -> None:
         """Record a status response."""
         self.report = shown_all(report)
         self._view = view_of(report)
         self.gone = ""
-        section = section_of(report)
-        history = report.get("history")
-        has_run_rate = history is not None and any(history.get(_RUN_RATE, ()))
-        rate = _RUN_RATE if has_run_rate else "samples_per_second"
-        self._rate_name = "whole run samples/s" if has_run_rate else "samples per second"
-        for key, seen in (("loss", self._loss), (rate, self._rate)):
-            if history is None:
-                values = [section.get(key)]
-            else:  # the daemon's history covers the whole run, so it replaces ours
-                values = history[key]
-                seen.clear()
+        self._rate_name = "samples per second"
+        if (history := report.get("history")) is None:
+            section = section_of(report)
+            losses, rates = [section.get("loss")], [section.get("samples_per_second")]
+        else:  # the daemon's history covers the whole run, so it replaces ours
+            self._loss.clear()
+            self._rate.clear()
+            losses, rates = history["loss"], history["samples_per_second"]
+            if any(run_rates := history.get("run_samples_per_second", [])):
+                self._rate_name = "whole run samples/s"
+                rates = run_rates
+        for values, seen in ((losses, self._loss), (rates, self._rate)):
             seen.extend(v for v in values if isinstance(v, int | float) and math.isfinite(v))
 
     def missed(self, reason: str, now_s: float) -> None:
@@ -100,10 +102,10 @@ class Watched:
         section = section_of(report)
         curve_width = max(10, width - 35)
         if draw := _MAPS.get(view.mode):
-            swarm = draw(view, section)
+            swarm = draw(view, report["services"])
         else:  # a mode without a picture shows the values that it declares
-            lines = service_lines(view.mode, dict(section)) if section else ()
-            swarm = Group(*map(Text, lines), _members(view, section))
+            lines = service_lines(view.mode, section) if section else ()
+            swarm = Group(*map(Text, lines), _members(view, report["services"]))
         footer = [resources_line(report["resources"], report["limits"])]
         footer += [f"address    {address}" for address in report["node"]["addresses"][:1]]
         return Group(
@@ -166,7 +168,7 @@ def _heading(view: StatusView) -> Iterator[Text]:
         yield Text(f"! {notice_text(notice)}", "red" if notice.kind == "problem" else "yellow")
 
 
-def _tiles(view: StatusView, section: Section) -> Columns:
+def _tiles(view: StatusView, section: ModeSection) -> Columns:
     tiles = [*((tile.label, tile.text) for tile in view.tiles), ("role", section.get("role"))]
     cells = [Text.assemble((f"{label} ", "dim"), (text or "-", "bold")) for label, text in tiles]
     return Columns(cells, padding=(0, 3))
@@ -204,15 +206,15 @@ def _curve(name: str, values: Sequence[float], width: int) -> Text:
     )
 
 
-def _members(view: StatusView, section: Section) -> RenderableType:
+def _members(view: StatusView, services: Sections) -> RenderableType:
     if not (labels := [member.label for member in view.members.others]):
         return Text(view.members.summary, "dim")
     return Text.assemble(("with ", "dim"), listed(labels, _ROWS_MAX))
 
 
-def _stages(view: StatusView, section: Section) -> RenderableType:
+def _stages(view: StatusView, services: Sections) -> RenderableType:
     if not view.stages:
-        return _members(view, section)
+        return _members(view, services)
     table = Table(box=box.SIMPLE, expand=True)
     for stage in view.stages:
         table.add_column(f"stage {stage.number}", style="" if stage.hosts else "red")
@@ -222,25 +224,26 @@ def _stages(view: StatusView, section: Section) -> RenderableType:
     return table
 
 
-def _neighbours(view: StatusView, section: Section) -> RenderableType:
+def _neighbours(view: StatusView, services: Sections) -> RenderableType:
     table = Table(box=box.SIMPLE, expand=True)
     for name in ("neighbour", "received", "rejected", "delivered", "last model"):
         table.add_column(name, justify="left" if name == "neighbour" else "right")
-    rows = {row["peer_id"]: row for row in section.get("members", ())}
+    rows = {row["peer_id"]: row for row in services.get("gossip", {}).get("members", ())}
     for member in [each for each in view.members.others if each.takes_part][:_ROWS_MAX]:
         row = rows[member.peer_id]
         last_s = row.get("last_model_seconds")
         table.add_row(
             Text(member.label),
-            *(_figure(row.get(key)) for key in ("models", "refused", "pushes_taken")),
+            *map(_figure, (row.get("models"), row.get("refused"), row.get("pushes_taken"))),
             "-" if last_s is None else f"{last_s:.0f} s ago",
         )
-    return table if table.row_count else _members(view, section)
+    return table if table.row_count else _members(view, services)
 
 
-def _experts(view: StatusView, section: Section) -> RenderableType:
+def _experts(view: StatusView, services: Sections) -> RenderableType:
+    section = services.get("moe", {})
     if "table" not in section:
-        return _members(view, section)
+        return _members(view, services)
     alive = section.get("experts_alive")
     hosted = section.get("experts_hosted")
     head = f"{_figure(alive)} of {_figure(section['experts'])} alive, {_figure(hosted)} here"
@@ -248,9 +251,9 @@ def _experts(view: StatusView, section: Section) -> RenderableType:
     return Group(Text(head), *[Text(line, no_wrap=True) for line in lines])
 
 
-def _averaging(view: StatusView, section: Section) -> RenderableType:
+def _averaging(view: StatusView, services: Sections) -> RenderableType:
     lines = [Text(f"{part.label}: {part.text}") for part in view.averaging[:_ROWS_MAX]]
-    return Group(*lines, _members(view, section))
+    return Group(*lines, _members(view, services))
 
 
 _MAPS: Final[dict[str, Draw]] = {

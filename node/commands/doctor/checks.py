@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from murmura.node.commands.doctor.finding import Finding
 from murmura.node.commands.doctor.from_outside import from_outside
@@ -41,6 +41,7 @@ from murmura.node.stored.run_file.reading import check_data, check_node_options,
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import size_text
+from murmura.protocols.status.node import NodeStatus
 from murmura.swarm.hosting.device_names import MPS, device_names
 from murmura.swarm.system.readings import available_memory_bytes
 
@@ -153,7 +154,7 @@ def _of_run(spec: RunSpec | None, config: NodeConfig) -> Iterator[Finding]:
 
 
 def _peers(
-    config: NodeConfig, membership: Membership | None, status: dict[str, Any] | None
+    config: NodeConfig, membership: Membership | None, status: NodeStatus | None
 ) -> Iterator[Finding]:
     """Dial the invite's and the remembered peers, then query a responding or connected one."""
     answering = connected_addresses(status) if status is not None else []

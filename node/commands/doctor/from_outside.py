@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from typing import Any
+from collections.abc import Iterable, Iterator
 
 from murmura.node.commands.doctor.finding import Finding
 from murmura.protocols.addresses import host_of, is_open, is_public
 from murmura.protocols.reach import NO_WAY_IN
+from murmura.protocols.status.node import NodeStatus
 
 
-def from_outside(status: Mapping[str, Any]) -> Iterator[Finding]:
+def from_outside(status: NodeStatus) -> Iterator[Finding]:
     """Yield findings from members' dial-backs or, without members, from the node's addresses."""
     network = status["network"]
     addresses = status["node"]["addresses"]

@@ -17,23 +17,23 @@ from murmura.node.machine.host.clock import SKEW_MAX_S
 from murmura.node.machine.host.paths import Paths
 from murmura.node.machine.light.ask import status_of
 from murmura.protocols.replies import SOFTWARE_VERSION
+from murmura.protocols.status.node import NodeStatus
 
 PEERS_ASKED_MAX: Final = 3
 """Each unresponsive peer may take 20 s. One response is enough."""
 _DIAL_S: Final = 3.0
 
 
-def running_node(paths: Paths) -> dict[str, Any] | None:
+def running_node(paths: Paths) -> NodeStatus | None:
     """Return the local node's status, or None if it is not running."""
     try:
         with open_control(paths) as client:
-            status: dict[str, Any] = client.call("status")
-            return status
+            return client.status()
     except NodeError:
         return None
 
 
-def of_running(status: Mapping[str, Any]) -> Iterator[Finding]:
+def of_running(status: NodeStatus) -> Iterator[Finding]:
     """Yield all problems that the local node reports."""
     pid = status["node"]["pid"]
     yield Finding("daemon", True, f"process {pid} answers: {status['life']['state']}")
@@ -45,7 +45,7 @@ def of_running(status: Mapping[str, Any]) -> Iterator[Finding]:
         yield _clock(skew_s)
 
 
-def connected_addresses(status: Mapping[str, Any]) -> list[str]:
+def connected_addresses(status: NodeStatus) -> list[str]:
     """Return addresses at which the running node has reached peers."""
     joining = status["services"].get("joining", {})
     return [row["address"] for row in joining.get("dialled", ()) if row["ok"]]

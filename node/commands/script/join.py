@@ -157,8 +157,7 @@ class Swarm:
     def status(self) -> dict[str, Any]:
         """Return the node's status in the format of `murmura status --json`."""
         node = self._here
-        report: dict[str, Any] = self.in_trio(lambda: build_status(node, now_unix_s=unix_s()))
-        return report
+        return dict(self.in_trio(lambda: build_status(node, now_unix_s=unix_s())))
 
     # --- what trains in a script ---
 

@@ -36,6 +36,7 @@ from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import Hello
+from murmura.protocols.status.services import AmendmentsSection
 from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.calls.rpc import Rpc
@@ -117,7 +118,7 @@ class Amendments:
     async def drain(self, deadline_s: float) -> None:
         self._preparing.cancel()
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> AmendmentsSection:
         chain = self._core.chain
         entries = [entry.report() for entry in chain.entries]
         applied = len(entries)

@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -22,6 +22,7 @@ from murmura.node.stored.forecast.memory import check_fits
 from murmura.protocols.delivery import SERVICE, Action, DeliveryRecord, Receipt, Waiting, claim
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import duration
+from murmura.protocols.status.services import DeliverySection
 from murmura.swarm.calls import Incoming, Refusal
 from murmura.swarm.calls.endpoints import SHORT
 from murmura.swarm.state.final import read_final, revision_of
@@ -91,7 +92,7 @@ class Delivery:
         if not self._machine.lifecycle.starts_again:
             self._report_end()
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> DeliverySection:
         if not (self._waiting and self.is_owed):
             return {"awaited": None, "final_step": None}
         steps = self._participation.run.training.steps

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -18,6 +18,7 @@ from murmura.node.stored.amendments.keys import find_key
 from murmura.protocols.delivery import SERVICE, Receipt, claim
 from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
+from murmura.protocols.status.services import ServiceSection
 from murmura.swarm.calls import CALL_FAILURES
 from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.state.final import revision_of
@@ -66,7 +67,7 @@ class Receipts:
                 for peer in sorted(self._informed):
                     nursery.start_soon(self._send, peer)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> ServiceSection:
         return {}
 
     def _sign(self) -> bytes:

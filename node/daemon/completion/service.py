@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -27,6 +27,7 @@ from murmura.protocols.formats import Format, flag
 from murmura.protocols.ids import PeerID
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.shown import counted, duration
+from murmura.protocols.status.services import CompletionSection
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
 from murmura.swarm.calls.endpoints import SHORT
 from murmura.swarm.calls.rpc import Rpc
@@ -67,7 +68,7 @@ class Completion:
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> CompletionSection:
         return {"awaited": sorted(map(str, self._barriers.awaited))}
 
     @property

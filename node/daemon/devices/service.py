@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -19,6 +19,8 @@ from murmura.node.errors import NodeError
 from murmura.node.machine.host.logs import DISPLAY
 from murmura.node.services import STEADY_S, backoff_s
 from murmura.protocols.health import STALLED
+from murmura.protocols.status.node import NodeStatus, named_sections
+from murmura.protocols.status.services import DeviceRow, DevicesSection
 from murmura.swarm.mode import LastHolderError, NotReadyError
 from murmura.swarm.model_files.folder import is_partial
 
@@ -117,7 +119,7 @@ class Devices:
     def problems(self) -> list[str]:
         return [f"the node on {n.process.device}: {n.problem}" for n in self._nodes if n.problem]
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> DevicesSection:
         return {"nodes": list(map(_row, self._nodes))}
 
     async def _ask_to_stop(self, node: _Watched) -> None:
@@ -184,7 +186,7 @@ class Devices:
         alive_s = trio.current_time()
         while process.is_running:
             with suppress(NodeError):
-                status = await process.ask("status")
+                status: NodeStatus = await process.ask("status")
                 self._take(node, status)
                 is_stalled = any(each.startswith(STALLED) for each in status["unhealthy_reasons"])
                 if node.is_delayed or not is_stalled:
@@ -195,9 +197,9 @@ class Devices:
             with trio.move_on_after(_POLL_S):
                 await process.wait()
 
-    def _take(self, node: _Watched, status: dict[str, Any]) -> None:
+    def _take(self, node: _Watched, status: NodeStatus) -> None:
         services = status["services"]
-        node.stage = services.get(self._participation.run.mode, {}).get("stage")
+        node.stage = named_sections(services).get(self._participation.run.mode, {}).get("stage")
         node.problem = next(iter(status["unhealthy_reasons"]), "")
         node.is_delayed = bool(status["life"]["delay"])
         if (used := services.get("pausing", {}).get("month_bytes")) is not None:
@@ -216,7 +218,7 @@ def _stage_name(process: SiblingProcess) -> str:
     return f"the stage on {process.device}"
 
 
-def _row(node: _Watched) -> dict[str, Any]:
+def _row(node: _Watched) -> DeviceRow:
     sibling = node.process.sibling
     return {
         "device": node.process.device,

@@ -6,13 +6,12 @@ contributions never depend on training; see `node.daemon.assembly.parts`.
 
 from __future__ import annotations
 
-from typing import Any
-
 import trio
 
 from murmura.node.daemon.files.sharing import share_files
 from murmura.node.daemon.files.transfers import Transfers
 from murmura.node.stored.run_file.file_places import with_model_folder
+from murmura.protocols.status.services import DutiesSection
 
 
 class Duties:
@@ -40,5 +39,5 @@ class Duties:
     async def drain(self, deadline_s: float) -> None:
         """Files are served until the node has left."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> DutiesSection:
         return {"served_bytes": self._transfers.given.bytes_given}

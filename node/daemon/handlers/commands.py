@@ -32,6 +32,8 @@ from murmura.node.machine.public_address import consent_text
 from murmura.protocols.bans import BAN_S
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode
+from murmura.protocols.status.node import NodeStatus
+from murmura.protocols.status.services import AmendmentsSection
 from murmura.swarm.mode import NotReadyError
 from murmura.swarm.model_files.folder import is_gguf
 
@@ -88,7 +90,7 @@ class _Commands:
             "state": self._machine.lifecycle.snapshot.state.value,
         }
 
-    async def status(self, params: Params) -> dict[str, Any]:
+    async def status(self, params: Params) -> NodeStatus:
         return build_status(self._participation, now_unix_s=unix_s())
 
     async def history(self, params: Params) -> dict[str, Any]:
@@ -300,7 +302,7 @@ class _Commands:
     async def resolve(self, params: Params) -> dict[str, Any]:
         return self._named(await self._peer(params))
 
-    async def amended(self, params: Params) -> dict[str, Any]:
+    async def amended(self, params: Params) -> AmendmentsSection:
         """Load the amendment that `murmura amend` has stored."""
         self._amendments.reload()
         return self._amendments.status()

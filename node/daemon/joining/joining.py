@@ -11,7 +11,7 @@ import logging
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import msgpack
 import trio
@@ -38,6 +38,7 @@ from murmura.protocols.ports import DirectoryRecord, PeerUnreachableError
 from murmura.protocols.run import UnknownRunError
 from murmura.protocols.run.public import RunReply, RunRequest
 from murmura.protocols.schema import SchemaError, Size, decode, encode
+from murmura.protocols.status.services import JoiningSection
 from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Refusal
 from murmura.swarm.public_rpcs import RUN
 
@@ -142,7 +143,7 @@ class Joining:
         with trio.move_on_after(min(deadline_s, 2.0)):
             await self._machine.directory.withdraw(self._key)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> JoiningSection:
         """Return the dialled addresses and the reasons for any failures."""
         now_s = trio.current_time()
         return {

@@ -6,13 +6,14 @@ Names have their own DHT key, because earlier releases reject member records wit
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 import trio
 
 from murmura.node.machine.machine import Machine
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.names import name_bytes, name_problem, name_untrusted
+from murmura.protocols.status.services import KnownSection
 
 LOOK_FIRST_S: Final = 5.0
 LOOK_EVERY_S: Final = 120.0
@@ -46,7 +47,7 @@ class Names:
     async def drain(self, deadline_s: float) -> None:
         """Leave the name published for a while, since peers may still refer to this node."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> KnownSection:
         return {"known": len(self.known)}
 
     def learn(self, names: Mapping[PeerID, str]) -> None:

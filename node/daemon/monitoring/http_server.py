@@ -12,7 +12,7 @@ import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -30,6 +30,7 @@ from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.files import write_atomically
 from murmura.node.machine.host.http_address import HttpAddress, parse_address
 from murmura.node.machine.host.logs import DISPLAY
+from murmura.protocols.status.node import HttpStatus, NodeStatus
 
 log = logging.getLogger(__name__)
 
@@ -48,7 +49,7 @@ class HttpServer:
         self._machine = participation.machine
         self.address = address
         self._listener = listener
-        self._status: tuple[float, dict[str, Any]] | None = None
+        self._status: tuple[float, NodeStatus] | None = None
         token = (
             ""
             if address.is_loopback
@@ -67,7 +68,7 @@ class HttpServer:
             cookie=f"murmura-token-{address.port}",
         )
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> HttpStatus:
         """Return the server's own part of the status."""
         return {
             "address": str(self.address),
@@ -80,7 +81,7 @@ class HttpServer:
         task_status.started()
         await serve_app(self._app, self._listener)
 
-    def _shared_status(self) -> dict[str, Any]:
+    def _shared_status(self) -> NodeStatus:
         now_s = trio.current_time()
         if self._status is None or now_s - self._status[0] >= SHARED_S:
             status = build_status(self._participation, now_unix_s=unix_s())

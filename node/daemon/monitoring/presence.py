@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -20,6 +20,7 @@ from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.presence import PROBLEM_MAX, SERVICE, PresenceTable, SelfReport, Update
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
+from murmura.protocols.status.services import PresenceSection
 from murmura.swarm.calls import CALL_FAILURES, Incoming
 from murmura.swarm.calls.endpoints import SHORT
 from murmura.swarm.calls.rpc import Rpc
@@ -84,7 +85,7 @@ class Presence:
                     self._send_updates(nursery)
                 nursery.cancel_scope.cancel()
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> PresenceSection:
         return {
             "reports": [
                 {

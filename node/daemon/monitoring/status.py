@@ -1,15 +1,13 @@
-"""The data behind `murmura status`. The keys are a stable interface: add keys, never rename them.
+"""The data behind `murmura status`. `protocols.status` declares its keys.
 
-Key names include units, and times are UTC. Everything comes from memory, so a response takes a
-millisecond however busy the node is.
+Everything comes from memory, so a response takes a millisecond however busy the node is.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import os
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -25,6 +23,15 @@ from murmura.node.machine.machine import Machine
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.shown import counted
+from murmura.protocols.status.node import (
+    ComputingStatus,
+    LifeStatus,
+    LimitsStatus,
+    NetworkStatus,
+    NodeStatus,
+    ResourcesStatus,
+    RunStatus,
+)
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.mode import Progress
 from murmura.swarm.system.readings import descriptors_open
@@ -35,11 +42,10 @@ JOINING_IS_FINE_S: Final = 60.0
 """A node that has been looking for peers for longer than this is reported unhealthy."""
 
 
-def build_status(participation: Participation, *, now_unix_s: float) -> dict[str, Any]:
+def build_status(participation: Participation, *, now_unix_s: float) -> NodeStatus:
     """Return the whole status of a running node."""
     machine = participation.machine
     problems = unhealthy_reasons(participation)
-    alone_s = machine.lifecycle.alone_seconds
     return {
         "schema_version": SCHEMA_VERSION,
         "time": utc_text(now_unix_s),
@@ -58,30 +64,10 @@ def build_status(participation: Participation, *, now_unix_s: float) -> dict[str
         "life": _lifecycle(machine, now_unix_s),
         "run": _run(participation),
         "computing": _computing(machine),
-        "network": {
-            "peers": machine.lifecycle.snapshot.peers,
-            "names": {str(peer): name for peer, name in participation.names.known.items()},
-            "alone_since": None if alone_s is None else utc_text(now_unix_s - alone_s),
-            "transport": machine.network.transport_status(),
-            "reachable": machine.reach.way.value if machine.reach.way else None,
-            "reachable_through": machine.reach.relays,
-            "no_way_in": machine.reach.no_way_in,
-            "relayed_peers": sorted(map(str, machine.network.relayed_peers())),
-            "relay": machine.relay.status(),
-            "clock_skew_seconds": None
-            if machine.skew.seconds is None
-            else round(machine.skew.seconds, 3),
-            "streams_served": machine.guard.streams_open,
-            "streams_refused": machine.guard.streams_refused,
-            "bytes_held": machine.guard.bytes_held,
-            "sent_bytes": machine.rates.sent_bytes,
-            "received_bytes": machine.rates.received_bytes,
-            "faults": sum(machine.guard.faults().values()),
-            "http": None if machine.http is None else machine.http.status(),
-        },
+        "network": _network(participation, now_unix_s),
         "resources": _resources(participation),
         "limits": _limits(machine),
-        "services": {member.service.name: member.status() for member in machine.services.members},
+        "services": machine.services.status(),
     }
 
 
@@ -162,7 +148,7 @@ def _training_facts(progress: Progress) -> Iterator[str]:
         yield f"{progress.samples_per_second:.4g} samples/s"
 
 
-def _lifecycle(machine: Machine, now_unix_s: float) -> dict[str, Any]:
+def _lifecycle(machine: Machine, now_unix_s: float) -> LifeStatus:
     snapshot = machine.lifecycle.snapshot
     since_seconds = machine.lifecycle.since_seconds
     return {
@@ -175,15 +161,23 @@ def _lifecycle(machine: Machine, now_unix_s: float) -> dict[str, Any]:
     }
 
 
-def _computing(machine: Machine) -> dict[str, Any] | None:
-    task = machine.long_task()
-    return None if task is None else dataclasses.asdict(task) | {"seconds": round(task.seconds, 1)}
+def _computing(machine: Machine) -> ComputingStatus | None:
+    if (task := machine.long_task()) is None:
+        return None
+    return {
+        "seconds": round(task.seconds, 1),
+        "layers_computed": task.layers_computed,
+        "direction": task.direction,
+        "layer": task.layer,
+        "layers": task.layers,
+    }
 
 
-def _run(participation: Participation) -> dict[str, Any]:
+def _run(participation: Participation) -> RunStatus:
     membership = participation.membership
     unit = participation.contributions.unit
     run = membership.spec
+    left_s = participation.curves.seconds_left
     state_dir = participation.machine.paths.state_dir
     return {
         "run_id": str(membership.run_id),
@@ -192,9 +186,7 @@ def _run(participation: Participation) -> dict[str, Any]:
         "model": model_name(run, state_dir) if run else None,
         "data": data_name(run, participation.transfers.data_place, state_dir) if run else None,
         "private": membership.run_key is not None,
-        "seconds_left": None
-        if participation.curves.seconds_left is None
-        else round(participation.curves.seconds_left),
+        "seconds_left": None if left_s is None else round(left_s),
         "tokens_per_sample": unit.per_sample if unit.name == "tokens" else None,
         "learning_rate": _learning_rate(participation),
     }
@@ -209,7 +201,32 @@ def _learning_rate(participation: Participation) -> float | None:
     return learning_rate(run.optimizer, step=step, steps=run.training.steps)
 
 
-def _resources(participation: Participation) -> dict[str, Any]:
+def _network(participation: Participation, now_unix_s: float) -> NetworkStatus:
+    machine = participation.machine
+    alone_s = machine.lifecycle.alone_seconds
+    skew_s = machine.skew.seconds
+    return {
+        "peers": machine.lifecycle.snapshot.peers,
+        "names": {str(peer): name for peer, name in participation.names.known.items()},
+        "alone_since": None if alone_s is None else utc_text(now_unix_s - alone_s),
+        "transport": machine.network.transport_status(),
+        "reachable": machine.reach.way.value if machine.reach.way else None,
+        "reachable_through": machine.reach.relays,
+        "no_way_in": machine.reach.no_way_in,
+        "relayed_peers": sorted(map(str, machine.network.relayed_peers())),
+        "relay": machine.relay.status(),
+        "clock_skew_seconds": None if skew_s is None else round(skew_s, 3),
+        "streams_served": machine.guard.streams_open,
+        "streams_refused": machine.guard.streams_refused,
+        "bytes_held": machine.guard.bytes_held,
+        "sent_bytes": machine.rates.sent_bytes,
+        "received_bytes": machine.rates.received_bytes,
+        "faults": sum(machine.guard.faults().values()),
+        "http": None if machine.http is None else machine.http.status(),
+    }
+
+
+def _resources(participation: Participation) -> ResourcesStatus:
     machine = participation.machine
     lag = machine.lag.read()
     usage = machine.usage
@@ -228,7 +245,7 @@ def _resources(participation: Participation) -> dict[str, Any]:
     }
 
 
-def _limits(machine: Machine) -> dict[str, Any]:
+def _limits(machine: Machine) -> LimitsStatus:
     config = machine.config
     return {
         "threads": config.compute_threads,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from contextlib import aclosing
 from pkgutil import resolve_name
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -25,6 +25,8 @@ from murmura.protocols.contributions.ledger import LedgerState, Terms
 from murmura.protocols.contributions.report import REPORTED_MAX, ContributionsReport, summarize
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.public import DetailedStatus
+from murmura.protocols.status.node import named_sections
+from murmura.protocols.status.services import ContributionsSection
 from murmura.swarm.public_rpcs import DETAILED, STATUS
 
 log = logging.getLogger(__name__)
@@ -84,10 +86,13 @@ class Crediting:
     async def drain(self, deadline_s: float) -> None:
         """The ledger is saved after training has stopped."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> ContributionsSection:
         report = self._participation.contributions
         lifetime = totals([*self._elsewhere, work_of(report.entries, report.unit, self._own)])
-        return summarize(report.entries, report.unit) | {
+        table = summarize(report.entries, report.unit)
+        return {
+            "unit": table["unit"],
+            "contributors": table["contributors"],
             "lifetime": lifetime,
             "problem": self._problem,
         }
@@ -175,15 +180,15 @@ async def ask_members(participation: Participation) -> None:
     machine = participation.machine
     if not participation.ledger.is_open:
         return
-    statuses = {m.service.name: m.service.status() for m in machine.services.members}
-    listed = {row["peer_id"] for status in statuses.values() for row in status.get("members", ())}
+    sections = named_sections(machine.services.status())
+    listed = {row["peer_id"] for each in sections.values() for row in each.get("members", ())}
     members = sorted(listed - {str(machine.peer_id)})
     asked = [
         PeerID.from_text(m) for m in machine.rng.sample(members, min(_ASKED_MAX, len(members)))
     ]
     switches = participation.ledger.switches
     if same_lineage := info_of(participation.run.mode).same_lineage:
-        section = statuses.get(participation.run.mode, {})
+        section = sections.get(participation.run.mode, {})
         async with aclosing(participation.phase_caller()) as caller:
             asked = await resolve_name(same_lineage)(
                 caller, asked, section, participation.progress().role

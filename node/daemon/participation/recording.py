@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -14,6 +14,8 @@ from murmura.node.stored.history.metrics_file import MetricsFile
 from murmura.node.stored.history.output import Output
 from murmura.node.stored.history.sampling import Observation, observe
 from murmura.node.stored.history.timeline import Record, thinned
+from murmura.protocols.status.node import RunHistory
+from murmura.protocols.status.services import HistorySection
 
 _SAMPLE_EVERY_S: Final = 1.0
 _RETRY_S: Final = 10.0
@@ -51,7 +53,7 @@ class Recording:
     async def drain(self, deadline_s: float) -> None:
         """Recording continues while training stops."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> HistorySection:
         return {"file": str(self._file.path), "problem": self._problem}
 
     @property
@@ -60,8 +62,7 @@ class Recording:
 
     async def _sample(self) -> None:
         participation = self._participation
-        services = {member.service.name: member for member in self._machine.services.members}
-        amendments = services["amendments"].status() if "amendments" in services else {}
+        amendments = self._machine.services.status(only="amendments").get("amendments", {})
         seen = Observation(
             progress=participation.progress(),
             time=self._machine.clock.unix_s(),
@@ -83,7 +84,7 @@ class Recording:
             output.write(new, self._participation.timeline)
 
 
-def history_of(participation: Participation) -> dict[str, list[Any]]:
+def history_of(participation: Participation) -> RunHistory:
     """Return the curves and their marks, for `/api/history` and `murmura status --watch`."""
     marks = [
         ("join", entry.joined, f"{entry.name or entry.peer.short} joined")
@@ -96,7 +97,8 @@ def history_of(participation: Participation) -> dict[str, list[Any]]:
     if best := participation.checkpoints.best.history.best:
         marks.append(("best", best.step, f"best checkpoint, validation loss {best.loss:.4g}"))
     validation = thinned(participation.timeline.validation, POINTS_MAX)
-    return participation.curves.history.columns() | {
+    return {
+        **participation.curves.history.columns(),
         "validation": [[record.step, record.loss] for record in validation],
         "marks": [
             {"kind": kind, "step": step, "text": text}

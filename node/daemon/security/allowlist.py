@@ -6,7 +6,7 @@ import logging
 import math
 import operator
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgpack
 import trio
@@ -30,6 +30,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Host, Signer
 from murmura.protocols.replies import Hello
 from murmura.protocols.schema import SchemaError, decode, encode
+from murmura.protocols.status.services import AllowlistSection
 from murmura.swarm.calls import CALL_FAILURES, Caller, Guard, Incoming, Rates
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.calls.rpc import Rpc
@@ -174,7 +175,7 @@ class Allowlist:
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> AllowlistSection:
         return {"guests": len(self.peers), "knocking": len(self.knocking)}
 
     async def _meet_all(self) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import trio
 
@@ -21,6 +21,7 @@ from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.ports import Host
 from murmura.protocols.records import run_key as key_of_run
 from murmura.protocols.schema import Size
+from murmura.protocols.status.services import KnownSection
 from murmura.protocols.verification.evidence import EVIDENCE_BYTES_MAX, Proven, examine_untrusted
 from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Rates
 from murmura.swarm.calls.endpoints import SHORT, TINY, Endpoints
@@ -122,7 +123,7 @@ class EvidenceService:
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> KnownSection:
         return {"known": len(self._known)}
 
     async def _hear(self) -> None:

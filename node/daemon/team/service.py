@@ -6,7 +6,7 @@ import logging
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, assert_never
+from typing import Final, assert_never
 
 import trio
 
@@ -32,6 +32,7 @@ from murmura.protocols.ports import PeerUnreachableError
 from murmura.protocols.replies import ErrorReply, Hello
 from murmura.protocols.run import run_from_canonical_bytes_untrusted
 from murmura.protocols.shown import shown
+from murmura.protocols.status.services import TeamSection
 from murmura.protocols.team.announcement import Announcement, content_of, team_key
 from murmura.protocols.team.member import (
     SERVICE,
@@ -134,7 +135,7 @@ class TeamService:
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> TeamSection:
         return {
             "following": self._follows,
             "number": self._core.number,

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -20,6 +20,7 @@ from murmura.node.stored.forecast.memory import fits_gpu, gpu_shortage
 from murmura.protocols.gpu_recovery import has_memory_returned, restart_wait_s, restarts_in_a_row
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import duration
+from murmura.protocols.status.services import GpuSection
 from murmura.swarm.hosting import device
 from murmura.swarm.hosting.device_names import MPS, device_names
 from murmura.swarm.hosting.errors import DeviceError
@@ -80,7 +81,7 @@ class GpuWatch:
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> GpuSection:
         return {"device": device.choice.gpu, "node_restarts": self._restarts}
 
     @property

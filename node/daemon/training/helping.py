@@ -6,7 +6,6 @@ created the run, it lets the first hosting node initialize it.
 
 from __future__ import annotations
 
-import dataclasses
 import logging
 from collections.abc import Mapping
 from contextlib import suppress
@@ -32,6 +31,7 @@ from murmura.protocols.helping import (
 )
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Host
+from murmura.protocols.status.mode import ProgressStatus
 from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming
 from murmura.swarm.calls.endpoints import TINY
 from murmura.swarm.calls.rpc import Rpc
@@ -90,9 +90,8 @@ class Helper:
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""
 
-    def status(self) -> dict[str, Any]:
-        progress = dataclasses.asdict(self.progress())
-        return progress | {key: list(progress[key]) for key in ("problems", "warnings")}
+    def status(self) -> ProgressStatus:
+        return self.progress().status()
 
     def progress(self) -> Progress:
         waits = None if self.beginning.begun else "a hosting node to start the run"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Mapping
 
 import trio
 
@@ -60,5 +60,5 @@ class DutyService:
     def publishing(self) -> Publishing | None:
         return self.duty if isinstance(self.duty, Publishing) else None
 
-    def status(self) -> dict[str, Any]:
-        return dict(self.duty.detail())
+    def status(self) -> Mapping[str, object]:
+        return self.duty.detail()

@@ -47,6 +47,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.run.judging import loss_limits, result_problem
 from murmura.protocols.run.overfitting import Overfitting
 from murmura.protocols.run.traits import Feature
+from murmura.protocols.status.mode import TrainingSection, ValidationStatus
 from murmura.protocols.validation import best_model_warnings
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.errors import ClosedError
@@ -370,22 +371,20 @@ class TrainingService:
         threads = self._resources.threads if self._resources is not None else ()
         return [thread.activity for thread in threads]
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> Mapping[str, object]:
         """Return the mode's status section: the common fields, then its own."""
-        progress = dataclasses.asdict(self.progress())
+        progress = self.progress().status()
         if self._gpu is not None and self._gpu.warning:  # about the machine, so not for exports
-            progress["warnings"] += (self._gpu.warning,)
-        return (
-            progress
-            | {"problems": list(progress["problems"]), "warnings": list(progress["warnings"])}
-            | self._validation_status()
-            | {"final_sha256": self._ending.sha256 or None}
-            | {"forecast": [dataclasses.asdict(part) for part in self._forecasts]}
-            | ({"shards": self._files.shards.feed.detail()} if self._files.shards else {})
-            | dict(self._mode.detail())
-        )
+            progress["warnings"].append(self._gpu.warning)
+        common: TrainingSection = {
+            "final_sha256": self._ending.sha256 or None,
+            "forecast": [dataclasses.asdict(part) for part in self._forecasts],
+        }
+        if self._files.shards:
+            common["shards"] = self._files.shards.feed.detail()
+        return {**progress, **self._validation_status(), **common, **self._mode.detail()}
 
-    def _validation_status(self) -> dict[str, Any]:
+    def _validation_status(self) -> ValidationStatus:
         participation = self._participation
         history = participation.checkpoints.best.history
         initial = history.initial_loss(participation.run.first_step)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from pkgutil import resolve_name
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 import trio
 
@@ -17,6 +17,7 @@ from murmura.node.machine.host.files import leave_deleted_folder
 from murmura.node.modes import info_of
 from murmura.node.services import Service
 from murmura.node.stored.run.begun import StartMarker
+from murmura.protocols.status.services import ServiceSection
 
 BuildServices: TypeAlias = Callable[[Participation], Iterable[Service]]
 
@@ -79,7 +80,7 @@ class TrainingStarter:
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> ServiceSection:
         return {}
 
 

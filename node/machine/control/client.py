@@ -27,6 +27,7 @@ from murmura.node.machine.control.messages import (
 from murmura.node.machine.host.node_user import as_root, followed, owner_of, refusal
 from murmura.node.machine.host.paths import Paths, sockets_of
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.status.node import NodeStatus
 from murmura.swarm.system.calls import is_root, peer_uid
 
 TIMEOUT_S: Final = 30.0
@@ -47,10 +48,10 @@ def open_control(paths: Paths) -> ControlClient:
     return _find_daemon(paths)
 
 
-def running_status(paths: Paths) -> dict[str, Any] | None:
+def running_status(paths: Paths) -> NodeStatus | None:
     """Return the status of this state directory's daemon, if one runs. Raises NodeError."""
     with suppress(NotRunningError), _find_daemon(paths) as client:
-        return dict(client.call("status"))
+        return client.status()
     return None
 
 
@@ -157,6 +158,11 @@ class ControlClient:
         """
         self.ask(method, **params)
         return self.answer(timeout_s)
+
+    def status(self, *, timeout_s: float = TIMEOUT_S) -> NodeStatus:
+        """Return the daemon's status, which may be that of another release. Raises like `call`."""
+        status: NodeStatus = self.call("status", timeout_s=timeout_s)
+        return status
 
     def ask(self, method: str, **params: Scalar) -> None:
         """Send one request; `answer` returns its result. Raises NodeError."""

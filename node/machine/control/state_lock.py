@@ -27,6 +27,6 @@ def state_lock(paths: Paths) -> Iterator[None]:
 
 def _for_run(paths: Paths) -> str:
     with suppress(NodeError), open_control(paths) as client:
-        run = client.call("status", timeout_s=_ASK_S)["run"]
+        run = client.status(timeout_s=_ASK_S)["run"]
         return f" for the run {run['name'] or run['run_id'][:8]}"
     return ""

@@ -13,7 +13,7 @@ import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -43,6 +43,7 @@ from murmura.protocols.records import (
     key_digest,
     open_record_untrusted,
 )
+from murmura.protocols.status.services import DirectorySection
 
 log = logging.getLogger(__name__)
 
@@ -212,7 +213,7 @@ class DhtDirectory:
         with trio.move_on_after(deadline_s):
             await self._store(records)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> DirectorySection:
         """See node.services.Service."""
         return {
             **self._health.status(trio.current_time()),

@@ -7,10 +7,11 @@ import logging
 import statistics
 from collections import Counter, deque
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from murmura.node.machine.dht.messages import Greeting, Met, Statistics
 from murmura.protocols.ids import PeerID
+from murmura.protocols.status.services import DirectoryHealthStatus
 
 log = logging.getLogger(__name__)
 
@@ -105,7 +106,7 @@ class DirectoryHealth:
         """The median of the peers' clocks minus ours; None before any peer has responded."""
         return statistics.median(self._skews_s.values()) if self._skews_s else None
 
-    def status(self, now_s: float) -> dict[str, Any]:
+    def status(self, now_s: float) -> DirectoryHealthStatus:
         """Plain data for `murmura status --json`."""
         refused = self._refused + self._past_refused + _refusals(self._statistics)
         counts = self._statistics

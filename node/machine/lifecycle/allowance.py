@@ -7,7 +7,7 @@ import math
 import operator
 import time
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgpack
 
@@ -16,6 +16,7 @@ from murmura.protocols.allowance import Usage
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.schema import SchemaError, decode, encode
+from murmura.protocols.status.services import AllowanceStatus
 from murmura.swarm.calls import Rates
 
 log = logging.getLogger(__name__)
@@ -72,7 +73,7 @@ class Allowance:
         today = time.localtime(now_unix_s)
         return time.mktime((today.tm_year, today.tm_mon + 1, 1, 0, 0, 0, 0, 0, -1))
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> AllowanceStatus:
         if self._bytes_max is None:
             return {}
         return {"month_bytes": self._used_bytes, "month_bytes_max": self._bytes_max}

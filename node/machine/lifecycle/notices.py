@@ -9,7 +9,7 @@ from __future__ import annotations
 import http.client
 import logging
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 from urllib.parse import urlsplit
 
 import trio
@@ -26,6 +26,7 @@ from murmura.protocols.notices import (
     Question,
     cloud_of_machine,
 )
+from murmura.protocols.status.services import NoticesSection
 
 log = logging.getLogger(__name__)
 
@@ -120,7 +121,7 @@ class Notices:
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NoticesSection:
         return {
             "cloud": self._cloud,
             "asked": self._asked,

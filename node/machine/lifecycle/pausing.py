@@ -32,6 +32,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.pausing import Facts, Kept, Pausing, hours_from_text
 from murmura.protocols.schema import SchemaError, decode, encode
+from murmura.protocols.status.services import AllowanceStatus, PausingSection
 from murmura.swarm.system.readings import cores_busy, on_battery
 
 log = logging.getLogger(__name__)
@@ -100,10 +101,11 @@ class PausingService:
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> PausingSection:
         until = self._core.kept.until_unix_s
         needs_resume = self._core.kept.asked and until is None
         has_end = self._because not in (None, self._rest) and not needs_resume
+        allowance: AllowanceStatus = self._allowance.status() if self._allowance else {}
         now_s = unix_s()
         return {
             "paused": self._because is not None,
@@ -116,10 +118,10 @@ class PausingService:
             "outside_hours": self._allowed_unix_s(now_s) > now_s,
             "hours_waived": self._core.kept.waived_until_unix_s is not None,
             "hours": list(self._config.schedule_hours),
-            **(self._allowance.status() if self._allowance else {}),
+            **allowance,
         }
 
-    def pause(self, for_s: float | None) -> dict[str, Any]:
+    def pause(self, for_s: float | None) -> PausingSection:
         """Pause at the operator's request. Raises NodeError in a script."""
         if self.embedded:
             raise NodeError("this node runs inside a script: end the script instead")

@@ -27,6 +27,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Host, PeerUnreachableError, Stream, StreamClosedError
 from murmura.protocols.relaying import Circuits, RelayLimits, Verdict
+from murmura.protocols.status.node import RelayingStatus
 from murmura.swarm.calls import Guard, Rates
 from murmura.swarm.calls.rates import TokenBucket
 
@@ -81,7 +82,7 @@ class Relay:
     async def start(self) -> None:
         await self._host.serve(HOP, self._serve)
 
-    def status(self) -> dict[str, int | bool]:
+    def status(self) -> RelayingStatus:
         return {
             "on": self._relays,
             "circuits": self._circuits.open,

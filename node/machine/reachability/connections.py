@@ -8,13 +8,14 @@ from __future__ import annotations
 import logging
 import socket
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 import trio
 
 from murmura.node.machine.machine import Machine
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import PeerUnreachableError
+from murmura.protocols.status.services import ConnectionsSection
 from murmura.swarm.system.calls import slept_s
 
 log = logging.getLogger(__name__)
@@ -67,7 +68,7 @@ class Connections:
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> ConnectionsSection:
         return {"replaced": self._replaced}
 
     async def replace_dead(self) -> None:

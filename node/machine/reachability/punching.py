@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -24,6 +24,7 @@ from murmura.protocols.punching import (
     ports_of,
 )
 from murmura.protocols.relaying import relays_between
+from murmura.protocols.status.services import PunchingSection
 from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, CallError, Incoming, Refusal
 
 LOOK_S: Final = 2.0
@@ -70,7 +71,7 @@ class Punching:
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> PunchingSection:
         return {"attempts": self._attempts, "punched": self._punched}
 
     async def introduce(self, peer: PeerID, *, again: bool = False) -> Sequence[str]:

@@ -6,7 +6,7 @@ import logging
 import socket
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -17,6 +17,7 @@ from murmura.node.machine.reachability.rpcs import REACH
 from murmura.protocols.addresses import host_of, is_open, is_public
 from murmura.protocols.ids import PeerID
 from murmura.protocols.reach import NO_WAY_IN, PORTS_MAX, ReachReply, ReachRequest, Way, reach_from
+from murmura.protocols.status.services import ServiceSection
 from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Refusal
 
 ASK_FIRST_S: Final = 1.0
@@ -80,7 +81,7 @@ class Reaching:
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> ServiceSection:
         return {}
 
     async def _ask(self, peer: PeerID, request: ReachRequest, answers: list[ReachReply]) -> None:

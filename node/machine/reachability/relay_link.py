@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -16,6 +16,7 @@ from murmura.protocols.addresses import is_open
 from murmura.protocols.ids import PeerID
 from murmura.protocols.relay_access import RELAY_PUNCH_SERVICE, RelayPass
 from murmura.protocols.replies import ErrorReply, Hello
+from murmura.protocols.status.services import RelayLinkSection
 from murmura.swarm.calls import CALL_FAILURES, Caller, CallError, Service
 from murmura.swarm.calls.endpoints import SHORT
 
@@ -81,7 +82,7 @@ class RelayLink:
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> RelayLinkSection:
         return {
             "address": self._at.addresses[0],
             "others": None if self._others is None else len(self._others),

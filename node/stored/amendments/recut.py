@@ -16,6 +16,7 @@ from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import decode
 from murmura.protocols.shown import counted, shown
+from murmura.protocols.status.node import NodeStatus
 from murmura.swarm.recutting import Gathered
 
 
@@ -51,7 +52,7 @@ def capture_recut(store: Store, daemon: Daemon, permit: bytes, stages: int) -> t
 
 def describe(cut: Recut, daemon: Daemon) -> Iterator[str]:
     """Yield a line for each stage."""
-    status = daemon("status")
+    status: NodeStatus = daemon("status")
     names = status["network"]["names"] | {status["node"]["peer_id"]: "this node"}
     for stage, (layers, hosts) in enumerate(zip(cut.layers, cut.hosts, strict=True)):
         who = ", ".join(names.get(str(peer)) or peer.short for peer in hosts)

@@ -13,13 +13,14 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 import trio
 
 from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.config import NodeConfig
 from murmura.protocols.ids import RunID
+from murmura.protocols.status.services import CheckpointFilesStatus
 from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, delete, expired, scan
 from murmura.swarm.state.files import PARTIAL_SUFFIX
 from murmura.swarm.state.part import Part, PartFacts
@@ -61,7 +62,7 @@ class CheckpointFiles:
         """What one checkpoint of every part writes."""
         return sum(self._sizes.values())
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> CheckpointFilesStatus:
         # By time, because the epochs of different parts are not comparable.
         newest = max((c.manifest for c in self._here), key=lambda m: m.written_unix_s, default=None)
         return {

@@ -25,6 +25,7 @@ from murmura.node.stored.checkpoints.problems import CheckpointProblems
 from murmura.node.stored.checkpoints.room import Room
 from murmura.node.stored.checkpoints.unsaved import Results
 from murmura.protocols.ids import RunID
+from murmura.protocols.status.services import CheckpointsSection
 from murmura.swarm.state.abandoned import Abandoned
 from murmura.swarm.state.best import BestStore
 from murmura.swarm.state.cadence import Cadence, OwnCadence, spacing_s
@@ -131,7 +132,7 @@ class Checkpoints:
         """The training service requests the last checkpoint, once its mode has drained."""
         await self.results.flush()
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> CheckpointsSection:
         return {
             "enabled": self.enabled,
             **self._files.status(),

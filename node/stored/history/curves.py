@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
-from typing import Any, Final
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from murmura.protocols.status.node import CurveColumns
 
 POINTS_MAX: Final = 512
 """More than a phone's width in pixels; 20 KB as JSON."""
+
+_Value = TypeVar("_Value", float, float | None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,12 +51,20 @@ class History:
             self._points = kept[::2]
             self._every_s *= 2
 
-    def columns(self) -> dict[str, list[Any]]:
+    def columns(self) -> CurveColumns:
         """Return the points as one list per quantity, which is half the size of a list of dicts."""
-        names = [item.name for item in fields(Point)]
-        return {name: [_short(getattr(point, name)) for point in self._points] for name in names}
+        points = self._points
+        return {
+            "at_s": [_short(point.at_s) for point in points],
+            "step": [point.step for point in points],
+            "loss": [_short(point.loss) for point in points],
+            "held_out_loss": [_short(point.held_out_loss) for point in points],
+            "samples_per_second": [_short(point.samples_per_second) for point in points],
+            "peers": [point.peers for point in points],
+            "run_samples_per_second": [_short(point.run_samples_per_second) for point in points],
+        }
 
 
-def _short(value: float | None) -> float | None:
+def _short(value: _Value) -> _Value:
     """Round to what a curve can show."""
     return float(f"{value:.5g}") if isinstance(value, float) else value

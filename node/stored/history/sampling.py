@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
 from murmura.node.stored.history.timeline import AMENDMENTS_MAX, Record, Timeline
+from murmura.protocols.status.services import AmendmentRow
 from murmura.protocols.validation import Validation
 from murmura.swarm.mode import Progress
 
@@ -23,8 +24,7 @@ class Observation:
     """The run's global batch."""
     validations: Sequence[Validation] = ()
     """Empty in a mode that keeps no history of them."""
-    amendments: Sequence[Mapping[str, Any]] = ()
-    """As in the status."""
+    amendments: Sequence[AmendmentRow] = ()
     phase: int = 0
     first_step: int = 0
     """The last amendment that restarted training at an agreed step, and that step."""

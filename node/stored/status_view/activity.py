@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Literal, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 from murmura.node.stored.status_view.members import MembersView
-from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
+from murmura.node.stored.status_view.sections import section_of
 from murmura.node.stored.status_view.stages import Stage, paused_holder
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.shown import duration, listed
+from murmura.protocols.status.mode import ModeSection
+from murmura.protocols.status.node import NodeStatus
 
 Tone: TypeAlias = Literal["good", "idle", "bad"]
 
@@ -35,7 +37,7 @@ class ActivityView:
     """The answer to whether the node is training."""
 
 
-def activity(state: str, facts: Section, *, healthy: bool, lacks_stage: bool = False) -> str:
+def activity(state: str, facts: ModeSection, *, healthy: bool, lacks_stage: bool = False) -> str:
     """Return the word for what a node does.
 
     Args:
@@ -45,14 +47,15 @@ def activity(state: str, facts: Section, *, healthy: bool, lacks_stage: bool = F
         return state
     if facts.get("finished"):
         return "finished"
-    if facts.get("role") in _BY_ROLE:
-        return _BY_ROLE[facts["role"]]
+    if word := _BY_ROLE.get(facts.get("role", "")):
+        return word
     # Short waits for other members are a part of training.
-    is_stalled = lacks_stage or (facts.get("waiting_for") and not (healthy and facts.get("step")))
+    is_advancing = healthy and facts.get("step")
+    is_stalled = lacks_stage or (facts.get("waiting_for") and not is_advancing)
     return "training" if facts.get("in_run") and not is_stalled else "waiting"
 
 
-def remote_activity(status: Status) -> str:
+def remote_activity(status: Mapping[str, Any]) -> str:
     """Return what another node does. Its public status does not say whether the run has finished."""
     state: str = status["state"]
     if state != LifecycleState.SERVING:
@@ -60,7 +63,7 @@ def remote_activity(status: Status) -> str:
     return _BY_ROLE.get(status.get("role") or "", "active")
 
 
-def activity_of(report: Status, members: MembersView, stages: Sequence[Stage]) -> ActivityView:
+def activity_of(report: NodeStatus, members: MembersView, stages: Sequence[Stage]) -> ActivityView:
     section = section_of(report)
     state = report["life"]["state"]
     is_finished = bool(section.get("finished"))
@@ -70,15 +73,14 @@ def activity_of(report: Status, members: MembersView, stages: Sequence[Stage]) -
     stands_still = missing or is_finished or word in ("waiting", LifecycleState.PAUSED)
     seconds_left = None if stands_still else report["run"].get("seconds_left")
     reason = members.named(_reason(report))
-    is_idle = state == LifecycleState.PAUSED or not (
-        is_finished or waiting_for or _has_started(state, section)
-    )
+    takes_part = is_finished or waiting_for or _has_started(state, section)
+    is_idle = state == LifecycleState.PAUSED or not takes_part
     since = duration(report["life"]["since_seconds"])
     is_serving = state == LifecycleState.SERVING
     return ActivityView(
         word=word,
         detail=f"; active for {since}" if is_serving else f" for {since}: {reason}",
-        tone="bad" if not report["healthy"] else "good" if word in _GOOD else "idle",
+        tone=_tone(word, healthy=report["healthy"]),
         is_finished=is_finished,
         idle_reason=reason if is_idle else "",
         waiting_for=waiting_for,
@@ -87,38 +89,47 @@ def activity_of(report: Status, members: MembersView, stages: Sequence[Stage]) -
     )
 
 
-def _has_started(state: str, section: Section) -> bool:
+def _tone(word: str, *, healthy: bool) -> Tone:
+    if not healthy:
+        return "bad"
+    return "good" if word in _GOOD else "idle"
+
+
+def _has_started(state: str, section: ModeSection) -> bool:
     step = section.get("step")
     is_loading = state in (LifecycleState.JOINING, LifecycleState.SYNCING) and not step
     return bool(section.get("up")) and step is not None and not is_loading
 
 
-def _awaited(report: Status, members: MembersView, missing: Sequence[str]) -> str:
+def _awaited(report: NodeStatus, members: MembersView, missing: Sequence[str]) -> str:
     section = section_of(report)
     if section.get("finished"):
-        peers = service_of(report, "completion").get("awaited", ())
+        peers = report["services"].get("completion", {}).get("awaited", ())
         names = sorted(members.name_of(peer) for peer in peers if peer not in members.absent)
         return f"{listed(names)} to get the final model" if names else ""
-    reason = paused_holder(section, members) or section.get("waiting_for")
+    reason = paused_holder(report["services"].get("pipeline", {}), members) or section.get(
+        "waiting_for"
+    )
     return reason or (f"a host for {listed(missing)}" if missing else "")
 
 
-def _reason(report: Status) -> str:
+def _reason(report: NodeStatus) -> str:
     """Say why the node is in its state, and when a pause ends."""
-    reason: str = report["life"]["reason"]
+    reason = report["life"]["reason"]
     if report["life"]["state"] != LifecycleState.PAUSED:
         return reason.removeprefix(f"{report['run']['mode']}: ")
-    pausing = service_of(report, "pausing")
+    pausing = report["services"].get("pausing", {})
     reason = pausing.get("reason") or reason
     if (left_s := pausing.get("seconds_left")) is not None:
         return f"{reason}; resumes in {duration(left_s)}"
-    if pausing.get("is_resting") or "needs_resume" not in pausing:  # an earlier daemon lacks it
+    needs_resume = pausing.get("needs_resume")
+    if pausing.get("is_resting") or needs_resume is None:  # an earlier daemon lacks it
         return reason
-    end = "`murmura resume` ends the pause" if pausing["needs_resume"] else "resumes after that"
+    end = "`murmura resume` ends the pause" if needs_resume else "resumes after that"
     return f"{reason}; {end}"
 
 
-def _progress(section: Section, waiting_for: str, left_s: float | None) -> str:
+def _progress(section: ModeSection, waiting_for: str, left_s: float | None) -> str:
     step = section.get("step")
     steps = section.get("steps")
     parts = [f"waiting for {waiting_for}"] if waiting_for else []

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from murmura.node.stored.status_view.members import name_of
 from murmura.protocols.shown import shown
+from murmura.protocols.status.services import ContributionsTable, ContributorRow
 
 _NAMED_MAX: Final = 8
 _LEADERS: Final = 3
 """Only these are named in a larger group."""
 
 
-def contributions_text(table: Mapping[str, Any], own: str = "") -> str:
+def contributions_text(table: ContributionsTable | None, own: str = "") -> str:
     """List the largest contributors of a summarized table, and the peer `own`; empty without any."""
-    rows = table.get("contributors", ())
+    if not table:
+        return ""
+    rows = table.get("contributors", [])
     count = _NAMED_MAX if len(rows) <= _NAMED_MAX else _LEADERS
     named = [row for rank, row in enumerate(rows) if rank < count or row["peer_id"] == own]
     parts = [
@@ -27,7 +29,7 @@ def contributions_text(table: Mapping[str, Any], own: str = "") -> str:
     return "; ".join(parts)
 
 
-def _work(row: Mapping[str, Any], unit: str) -> str:
+def _work(row: ContributorRow, unit: str) -> str:
     """Nobody confirms the work of a member that trains alone, which must not read as a rejection."""
     accepted = row["accepted"]
     unconfirmed = row["unconfirmed"]

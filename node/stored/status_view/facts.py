@@ -6,10 +6,14 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from murmura.node.stored.status_view.members import MembersView
-from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
+from murmura.node.stored.status_view.sections import section_of
 from murmura.node.stored.status_view.stages import Stage, paused_holder
 from murmura.protocols.answers import Answers, general_text, pairs_text, score_text
 from murmura.protocols.shown import counted
+from murmura.protocols.status.collective import CollectiveSection
+from murmura.protocols.status.node import NetworkStatus, NodeStatus
+from murmura.protocols.status.pipeline import PipelineSection
+from murmura.protocols.status.routed import HoldingSection
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,22 +22,25 @@ class Fact:
     text: str
 
 
-def work_facts(report: Status) -> Iterator[Fact]:
+def work_facts(report: NodeStatus) -> Iterator[Fact]:
     """Describe this node's device, data and experts."""
     section = section_of(report)
-    if section.get("device") not in (None, "cpu"):
-        yield Fact("devices", section["device"])
-    for node in service_of(report, "devices").get("nodes", ()):
+    services = report["services"]
+    device = section.get("device")
+    if device is not None and device != "cpu":
+        yield Fact("devices", device)
+    for node in services.get("devices", {}).get("nodes", ()):
         idle = "has no stage yet" if node["running"] else "is not running"
         state = idle if node["stage"] is None else f"hosts stage {node['stage']}"
         yield Fact("devices", f"a further node on {node['device']} {state}")
     for line in section.get("own_data") or ():
         yield Fact("data", line)
-    if "own_expert" in (holding := service_of(report, "holding") or section):
+    holding = services.get("holding") or services.get("routed", {})
+    if "own_expert" in holding:
         yield Fact("experts", "; ".join(experts_of(holding)))
 
 
-def experts_of(section: Section) -> tuple[str, str]:
+def experts_of(section: HoldingSection) -> tuple[str, str]:
     """Say how many routed experts this node stores, and who else has its own."""
     own = section["own_expert"]
     copies = counted(section["copies"], "connected member")
@@ -52,7 +59,7 @@ def score_facts(answers: Answers) -> Iterator[Fact]:
 
 
 def pipeline_facts(
-    section: Section, members: MembersView, stages: Sequence[Stage]
+    section: PipelineSection, members: MembersView, stages: Sequence[Stage]
 ) -> Iterator[Fact]:
     """Name the bottleneck. Timings no longer apply once a stage is missing."""
     if not (stages and (limit := section.get("bottleneck"))):
@@ -65,7 +72,7 @@ def pipeline_facts(
             yield Fact("advice", section["recut"]["text"])
 
 
-def averaging_facts(section: Section) -> Iterator[Fact]:
+def averaging_facts(section: CollectiveSection) -> Iterator[Fact]:
     """Say when each part of a collective run's model was last averaged."""
     rows = section.get("fragments", ())
     for number, row in enumerate(rows, 1):
@@ -77,18 +84,17 @@ def averaging_facts(section: Section) -> Iterator[Fact]:
         yield Fact(f"part {number} of the model" if len(rows) > 1 else "model", "; ".join(facts))
 
 
-def membership_facts(report: Status) -> Iterator[Fact]:
+def membership_facts(report: NodeStatus) -> Iterator[Fact]:
     """Describe the latest amendment and this node's connection."""
-    for item in service_of(report, "amendments").get("applied", ())[-1:]:
+    for item in report["services"].get("amendments", {}).get("applied", ())[-1:]:
         when = "" if item["step"] is None else f" at step {item['step']:,}"
         yield Fact("amendment", f"{item['number']}{when}: {item['summary']}")
     network = report["network"]
-    if network.get("reachable"):
-        yield Fact("reachable", _reachable(network))
+    if way := network.get("reachable"):
+        yield Fact("reachable", _reachable(way, network))
 
 
-def _reachable(network: Section) -> str:
-    way: str = network["reachable"]
+def _reachable(way: str, network: NetworkStatus) -> str:
     if way == "through members":
         return f"through {counted(network['reachable_through'], 'member')}"
     return "no; `murmura doctor` suggests a fix" if way == "no" else way

@@ -7,8 +7,10 @@ from dataclasses import dataclass
 
 from murmura.node.stored.status_view.activity import ActivityView
 from murmura.node.stored.status_view.members import MembersView
-from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
+from murmura.node.stored.status_view.sections import section_of
 from murmura.protocols.shown import duration
+from murmura.protocols.status.mode import ModeSection
+from murmura.protocols.status.node import NodeStatus, RunHistory
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,14 +54,16 @@ def figure_text(value: float | None) -> str | None:
     return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.4g}"
 
 
-def figures_of(report: Status, members: MembersView, activity: ActivityView) -> ProgressFigures:
+def figures_of(report: NodeStatus, members: MembersView, activity: ActivityView) -> ProgressFigures:
     section = section_of(report)
     count = section.get("peers")
     present = {members.own_id, *(each.peer_id for each in members.others if each.takes_part)}
     if count and any(row["peer_id"] not in present for row in section.get("members", ())):
         count = min(count, len(present))
-    rates = {} if activity.word == "waiting" else section
-    final_step = service_of(report, "delivery").get("final_step")  # its model may not be loaded
+    rates: ModeSection = {} if activity.word == "waiting" else section
+    final_step = (
+        report["services"].get("delivery", {}).get("final_step")
+    )  # its model may not be loaded
     return ProgressFigures(
         step=section.get("step", final_step),
         steps=section.get("steps", final_step),
@@ -81,10 +85,11 @@ def figures_of(report: Status, members: MembersView, activity: ActivityView) -> 
     )
 
 
-def _validation_step(history: Section | None) -> int | None:
+def _validation_step(history: RunHistory | None) -> int | None:
     """Return the step of the latest validation, if the curves were fetched with the status."""
-    points = (history or {}).get("validation")
-    return int(points[-1][0]) if points else None
+    points = history.get("validation") if history else None
+    step = points[-1][0] if points else None
+    return None if step is None else int(step)
 
 
 def tiles_of(figures: ProgressFigures, activity: ActivityView) -> Iterator[Tile]:

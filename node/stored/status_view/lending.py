@@ -5,39 +5,39 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from murmura.node.stored.status_view.facts import Fact
-from murmura.node.stored.status_view.sections import Status, service_of
 from murmura.protocols.shown import counted, listed, size_text
+from murmura.protocols.status.node import NodeStatus
 
 
-def lending_facts(report: Status) -> Iterator[Fact]:
+def lending_facts(report: NodeStatus) -> Iterator[Fact]:
     """Describe the team's queue, and this machine's hours and traffic."""
-    team = service_of(report, "team")
+    team = report["services"].get("team", {})
     if queue := team.get("queued") or team.get("upcoming"):
         yield Fact("team", f"run {team['number']}; queued: {', '.join(queue)}")
     elif team.get("following"):
         yield Fact("team", f"run {team['number']}; this node follows the owner's later runs")
-    pausing = service_of(report, "pausing")
+    pausing = report["services"].get("pausing", {})
     if hours := ", ".join(pausing.get("hours", ())):
         waiver = "; ignored until they next begin" if pausing["hours_waived"] else ""
         yield Fact("hours", hours + waiver)
     network = report["network"]
     if network.get("sent_bytes"):
-        sent, received = (size_text(network[key]) for key in ("sent_bytes", "received_bytes"))
+        sent, received = size_text(network["sent_bytes"]), size_text(network["received_bytes"])
         yield Fact("traffic", f"{sent} sent and {received} received since startup")
     if "month_bytes" in pausing:
-        used, most = (size_text(pausing[key]) for key in ("month_bytes", "month_bytes_max"))
+        used, most = size_text(pausing["month_bytes"]), size_text(pausing["month_bytes_max"])
         yield Fact("allowance", f"{used} of {most} used this month")
 
 
-def lifetime_text(report: Status) -> str:
-    lifetime = service_of(report, "contributions").get("lifetime", {})
+def lifetime_text(report: NodeStatus) -> str:
+    lifetime = report["services"].get("contributions", {}).get("lifetime", {})
     amounts = [f"{amount:,} {unit}" for unit, amount in lifetime.get("work", {}).items()]
     return f"{listed(amounts)} in {counted(lifetime['runs'], 'run')}" if amounts else ""
 
 
-def actions_of(report: Status) -> Iterator[str]:
+def actions_of(report: NodeStatus) -> Iterator[str]:
     """Name the commands that would change whether the node trains."""
-    pausing = service_of(report, "pausing")
+    pausing = report["services"].get("pausing", {})
     yield "resume" if pausing.get("is_manual") else "pause"
     if pausing.get("outside_hours") and not pausing["hours_waived"]:
         yield "train_now"

@@ -7,9 +7,11 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from murmura.node.stored.status_view.sections import Status, section_of, service_of
+from murmura.node.stored.status_view.sections import section_of
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.shown import counted, duration
+from murmura.protocols.status.node import NodeStatus
+from murmura.protocols.status.services import LastContactRow, SelfReportRow
 
 _NAMED_MAX: Final = 8
 _RESTART_S: Final = 30.0
@@ -69,17 +71,18 @@ def by_name(peers: Iterable[str], names: Mapping[str, str]) -> list[str]:
     return sorted(peers, key=lambda peer: (peer not in names, names.get(peer, ""), peer))
 
 
-def members_of(report: Status) -> MembersView:
+def members_of(report: NodeStatus) -> MembersView:
     own_id = report["node"]["peer_id"]
     names = _names(report)
-    presence = service_of(report, "presence")
+    presence = report["services"].get("presence", {})
     absent = tuple(row["peer_id"] for row in presence.get("absent", ()))
     reports = {row["peer_id"]: row for row in presence.get("reports", ())}
     listed = {row["peer_id"] for row in section_of(report).get("members", ())}
 
     def member(peer: str) -> MemberView:
-        reported = reports.get(peer, {})
-        pause = _pause(reported)
+        reported = reports.get(peer)
+        pause = _pause(reported) if reported else ""
+        problem = reported.get("problem") if reported else None
         remarks = [pause] if pause else []
         remarks += ["relayed"] if peer in report["network"].get("relayed_peers", ()) else []
         return MemberView(
@@ -87,7 +90,7 @@ def members_of(report: Status) -> MembersView:
             label=name_of(peer, names) + (f" ({', '.join(remarks)})" if remarks else ""),
             takes_part=peer in listed and not pause,
             pause=pause,
-            problem=reported.get("problem") or "",
+            problem=problem or "",
         )
 
     others = tuple(map(member, by_name({*listed, *reports} - {own_id, *absent}, names)))
@@ -98,7 +101,7 @@ def members_of(report: Status) -> MembersView:
     )
 
 
-def _away(row: Status, names: Mapping[str, str]) -> Away:
+def _away(row: LastContactRow, names: Mapping[str, str]) -> Away:
     seconds = row["seconds_ago"]
     ago = duration(60 * (seconds // 60)).removesuffix(" 0 s") if seconds >= 60 else "under a minute"
     return Away(
@@ -108,7 +111,7 @@ def _away(row: Status, names: Mapping[str, str]) -> Away:
     )
 
 
-def _pause(reported: Status) -> str:
+def _pause(reported: SelfReportRow) -> str:
     if reported.get("state") != LifecycleState.PAUSED:
         return ""
     if (left_s := reported.get("pause_seconds_left")) is None:
@@ -116,10 +119,10 @@ def _pause(reported: Status) -> str:
     return f"paused for about {duration(60 * max(1, round(left_s / 60)))} more"
 
 
-def _names(report: Status) -> dict[str, str]:
+def _names(report: NodeStatus) -> dict[str, str]:
     """The table of contributions also names the members that left before this node started."""
     node = report["node"]
-    credited = service_of(report, "contributions").get("contributors", ())
+    credited = report["services"].get("contributions", {}).get("contributors", ())
     return {
         **{row["peer_id"]: row["name"] for row in credited if row["name"]},
         **report["network"].get("names", {}),
@@ -127,9 +130,9 @@ def _names(report: Status) -> dict[str, str]:
     }
 
 
-def _company(report: Status, others: tuple[MemberView, ...]) -> list[str]:
+def _company(report: NodeStatus, others: tuple[MemberView, ...]) -> list[str]:
     network = report["network"]
-    presence = service_of(report, "presence")
+    presence = report["services"].get("presence", {})
     if presence.get("others_left") and not others:
         return ["the other members have left"]
     if (alone := network.get("alone_since")) and not presence.get("reports"):
@@ -142,6 +145,6 @@ def _company(report: Status, others: tuple[MemberView, ...]) -> list[str]:
     return ["no other member responds" if presence.get("absent") else "no other members yet"]
 
 
-def _skew(report: Status) -> list[str]:
+def _skew(report: NodeStatus) -> list[str]:
     skew_s = report["network"]["clock_skew_seconds"] or 0.0
     return [f"clock off by {skew_s:+.1f} s"] if abs(skew_s) >= _SKEW_MIN_S else []

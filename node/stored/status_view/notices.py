@@ -8,9 +8,11 @@ from itertools import groupby
 from typing import Final, Literal
 
 from murmura.node.stored.status_view.members import Away, MembersView
-from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
+from murmura.node.stored.status_view.sections import section_of
 from murmura.protocols.reach import NO_WAY_IN
 from murmura.protocols.shown import counted, listed
+from murmura.protocols.status.mode import SuspectRow
+from murmura.protocols.status.node import NodeStatus, Sections
 
 _FURTHER_MAX: Final = 3
 
@@ -24,18 +26,20 @@ class Notice:
     """A peer wrote the text, so the commands in it are not meant for this node."""
 
 
-def problems_of(report: Status) -> list[str]:
+def problems_of(report: NodeStatus) -> list[str]:
     """Return each problem as one line."""
     return [" ".join(reason.split()) for reason in report["unhealthy_reasons"]]
 
 
-def notices_of(report: Status, members: MembersView) -> Iterator[Notice]:
+def notices_of(report: NodeStatus, members: MembersView) -> Iterator[Notice]:
     for problem in report["unhealthy_reasons"]:
         yield Notice("problem", members.named(problem))
-    is_settled = report["network"]["peers"] or service_of(report, "presence").get("others_left")
-    is_resting = service_of(report, "pausing").get("is_resting")
+    is_settled = report["network"]["peers"] or report["services"].get("presence", {}).get(
+        "others_left"
+    )
+    is_resting = report["services"].get("pausing", {}).get("is_resting")
     if not (report["healthy"] and (is_settled or is_resting)):
-        for failure in dict.fromkeys(failed_dials(service_of(report, "joining"), members.away)):
+        for failure in dict.fromkeys(failed_dials(report["services"], members.away)):
             yield Notice("address", failure)
     if not section_of(report).get("finished") and (further := further_text(members)):
         yield Notice("warning", further)
@@ -61,9 +65,8 @@ def abridged(notices: Iterable[Notice], most: int) -> Iterator[Notice]:
 
 def further_text(members: MembersView) -> str:
     """Tell an inviter who may have trained on without it."""
-    if members.others or not (
-        labels := [each.label for each in members.away if each.may_be_further]
-    ):
+    labels = [each.label for each in members.away if each.may_be_further]
+    if members.others or not labels:
         return ""
     return (
         f"{listed(labels[:_FURTHER_MAX])} may have trained further;"
@@ -71,19 +74,21 @@ def further_text(members: MembersView) -> str:
     )
 
 
-def failed_dials(service: Section, away: Iterable[Away] = ()) -> Iterator[str]:
+def failed_dials(services: Sections, away: Iterable[Away] = ()) -> Iterator[str]:
     labels = {each.peer_id: each.label for each in away}
-    for dialled in service.get("dialled", ()):
+    for dialled in services.get("joining", {}).get("dialled", ()):
         if not dialled["ok"]:
             who = labels.get(dialled["address"].rpartition("/")[2], dialled["address"])
             yield f"{who}: {dialled['reason']}"
 
 
-def _warnings(report: Status) -> Iterator[str | None]:
+def _warnings(report: NodeStatus) -> Iterator[str | None]:
     yield from section_of(report).get("warnings", ())
-    yield service_of(report, "team").get("warning")
-    for name in ("relay", "history", "contributions"):
-        yield service_of(report, name).get("problem")
+    services = report["services"]
+    yield services.get("team", {}).get("warning")
+    yield services.get("relay", {}).get("problem")
+    yield services.get("history", {}).get("problem")
+    yield services.get("contributions", {}).get("problem")
     if report["network"].get("no_way_in"):
         yield NO_WAY_IN
     if restarts := report["network"].get("transport", {}).get("memory_restarts"):
@@ -93,7 +98,7 @@ def _warnings(report: Status) -> Iterator[str | None]:
         )
 
 
-def _suspect(row: Section, members: MembersView) -> str:
+def _suspect(row: SuspectRow, members: MembersView) -> str:
     """A suspect keeps its full ID, because it may have taken another member's name."""
     peer = row["peer_id"]
     who = f"{members.names[peer]} ({peer})" if peer in members.names else peer

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Any
 
 from murmura.node.stored.status_view.activity import remote_activity
 from murmura.node.stored.status_view.members import name_of
-from murmura.node.stored.status_view.sections import Section
 from murmura.protocols.shown import shown_all
 
 
@@ -32,13 +32,13 @@ class NodeRow:
     """In the node's own words."""
 
 
-def rows_of(nodes: Sequence[Section]) -> list[NodeRow]:
+def rows_of(nodes: Sequence[Mapping[str, Any]]) -> list[NodeRow]:
     """Interpret the `nodes` of `murmura top --json`."""
     accepted = _accepted(nodes)
     return [_row(shown_all(node), accepted.get(_peer_id(node))) for node in nodes]
 
 
-def _row(node: Section, accepted: str | None) -> NodeRow:
+def _row(node: Mapping[str, Any], accepted: str | None) -> NodeRow:
     status = node["status"]
     name = (status or {}).get("name") or node.get("name") or name_of(_peer_id(node), {})
     row = NodeRow(address=node["address"], name=name, activity="", accepted=accepted)
@@ -61,7 +61,7 @@ def _row(node: Section, accepted: str | None) -> NodeRow:
     )
 
 
-def _accepted(rows: Sequence[Section]) -> dict[str, str]:
+def _accepted(rows: Sequence[Mapping[str, Any]]) -> dict[str, str]:
     """Return the median of what the other nodes have recorded for each peer."""
     statuses = {_peer_id(row): row["status"] for row in rows if row["status"]}
     figures: dict[str, list[tuple[int, str]]] = {}
@@ -74,5 +74,5 @@ def _accepted(rows: Sequence[Section]) -> dict[str, str]:
     return {peer: f"{count:,} {unit}" for peer, (count, unit) in medians.items()}
 
 
-def _peer_id(row: Section) -> str:
+def _peer_id(row: Mapping[str, Any]) -> str:
     return str(row["address"].rpartition("/")[2])

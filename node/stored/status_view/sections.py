@@ -1,19 +1,11 @@
-"""Finds the sections of a status. A section is empty while its service does not exist."""
+"""Finds the section of a run's mode. A section is absent while its service does not exist."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, TypeAlias
-
-Status: TypeAlias = Mapping[str, Any]
-Section: TypeAlias = Mapping[str, Any]
+from murmura.protocols.status.mode import ModeSection
+from murmura.protocols.status.node import NodeStatus, named_sections
 
 
-def service_of(report: Status, name: str) -> Section:
-    section: Section = report["services"].get(name, {})
-    return section
-
-
-def section_of(report: Status) -> Section:
-    """Return the section of the run's mode."""
-    return service_of(report, report["run"]["mode"])
+def section_of(report: NodeStatus) -> ModeSection:
+    """Return the keys that any mode may have. The others are under the mode's name in `services`."""
+    return named_sections(report["services"]).get(report["run"]["mode"] or "", {})

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from murmura.node.stored.status_view.members import MembersView
-from murmura.node.stored.status_view.sections import Section
+from murmura.protocols.status.pipeline import PipelineSection, StageRow
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,38 +27,40 @@ class Stage:
     is_bottleneck: bool
 
 
-def stages_of(section: Section, members: MembersView) -> Iterator[Stage]:
+def stages_of(section: PipelineSection, members: MembersView) -> Iterator[Stage]:
     """Yield the stages of a pipeline, and nothing for other modes."""
     for number in range(len(section.get("members_by_stage", ()))):
         row = section["stages"][number] if section.get("stages") else None
         assigned = (each for each in section.get("members", ()) if each.get("stage") == number)
         peers = (host["peer_id"] for host in (row["hosts"] if row else assigned))
         hosts = tuple(peer for peer in peers if peer not in members.absent)
-        limit = section.get("bottleneck") or {}
-        kind = limit["kind"] if limit.get("stage") == number else None
+        limit = section.get("bottleneck")
+        kind = limit["kind"] if limit and limit.get("stage") == number else None
+        facts = (
+            (*_facts(row, len(hosts)), *_audit_facts(section, number, len(hosts))) if row else ()
+        )
         yield Stage(
             number=number,
             hosts=hosts,
-            facts=(*_facts(row, len(hosts)), *_audit_facts(section, number, len(hosts)))
-            if row
-            else (),
+            facts=facts,
             is_missing=row is not None and (not hosts or kind == "missing_host"),
             is_bottleneck=kind is not None,
         )
 
 
-def paused_holder(section: Section, members: MembersView) -> str:
+def paused_holder(section: PipelineSection, members: MembersView) -> str:
     """Describe the holder of a missing stage, if it is paused. The mode takes it for lost."""
-    limit = section.get("bottleneck") or {}
-    if limit.get("kind") == "missing_host":
-        for member in members.others:
-            if member.pause and member.peer_id == limit.get("peer_id"):
-                name = members.name_of(member.peer_id)
-                return f"{name}, which holds stage {limit['stage']} and is {member.pause}"
+    limit = section.get("bottleneck")
+    if not limit or limit["kind"] != "missing_host":
+        return ""
+    for member in members.others:
+        if member.pause and member.peer_id == limit.get("peer_id"):
+            name = members.name_of(member.peer_id)
+            return f"{name}, which holds stage {limit['stage']} and is {member.pause}"
     return ""
 
 
-def _facts(row: Section, hosts: int) -> Iterator[StageFact]:
+def _facts(row: StageRow, hosts: int) -> Iterator[StageFact]:
     first = row["first_layer"]
     last = first + row["layers"] - 1
     yield StageFact(f"layers {first}-{last}" if last > first else f"layer {first}")
@@ -73,7 +75,7 @@ def _facts(row: Section, hosts: int) -> Iterator[StageFact]:
         yield StageFact("exists only once" if hosts else "no copy")
 
 
-def _audit_facts(section: Section, stage: int, hosts: int) -> Iterator[StageFact]:
+def _audit_facts(section: PipelineSection, stage: int, hosts: int) -> Iterator[StageFact]:
     """Replicas check each other, so a run without audits has only its lone hosts unchecked."""
     if not (audits := section.get("audits")):
         if hosts == 1 and len(section["stages"]) > 1:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 
 from murmura.node.stored.status_view.activity import ActivityView, activity_of
 from murmura.node.stored.status_view.contributions import contributions_text
@@ -18,11 +18,13 @@ from murmura.node.stored.status_view.figures import ProgressFigures, Tile, figur
 from murmura.node.stored.status_view.lending import actions_of, lending_facts, lifetime_text
 from murmura.node.stored.status_view.members import MembersView, members_of
 from murmura.node.stored.status_view.notices import Notice, notices_of, problems_of
-from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
+from murmura.node.stored.status_view.sections import section_of
 from murmura.node.stored.status_view.stages import Stage, stages_of
 from murmura.protocols.answers import Answers, answers_text
 from murmura.protocols.schema import SchemaError
 from murmura.protocols.shown import shown_all
+from murmura.protocols.status.mode import ModeSection, SampleRow
+from murmura.protocols.status.node import ComputingStatus, NodeStatus
 from murmura.swarm.hosting.progress import TaskProgress
 
 
@@ -68,29 +70,33 @@ class StatusView:
     actions: tuple[str, ...]
 
 
-def view_of(status: Status) -> StatusView:
+def view_of(status: NodeStatus) -> StatusView:
     """Interpret the data of `murmura status --json`."""
-    report = shown_all({**status, "unhealthy_reasons": problems_of(status)})
+    report = shown_all(status)
+    report["unhealthy_reasons"] = shown_all(problems_of(status))
     run = report["run"]
     section = section_of(report)
+    services = report["services"]
+    pipeline = services.get("pipeline", {})
     members = members_of(report)
-    stages = tuple(stages_of(section, members))
+    stages = tuple(stages_of(pipeline, members))
     activity = activity_of(report, members, stages)
     figures = figures_of(report, members, activity)
     answers = _answers(section)
     score = answers_text(answers)
     task = report.get("computing")
+    sources = {"model": run.get("model"), "data": run.get("data")}
     return StatusView(
         run_name=run["name"] or "(not fetched yet)",
         run_id=run["run_id"][:8],
         mode=run["mode"] or "",
-        sources=tuple(Fact(key, run[key]) for key in ("model", "data") if run.get(key)),
+        sources=tuple(Fact(label, name) for label, name in sources.items() if name),
         activity=activity,
         notices=tuple(notices_of(report, members)),
         figures=figures,
         tiles=tuple(tiles_of(figures, activity)),
         members=members,
-        computing=str(TaskProgress(*(task[f.name] for f in fields(TaskProgress)))) if task else "",
+        computing=_computing(task) if task else "",
         answers=score and f"{score}; `murmura eval --limit 0` asks all rows",
         scores=tuple(score_facts(answers)),
         samples=tuple(
@@ -99,9 +105,9 @@ def view_of(status: Status) -> StatusView:
         ),
         work=tuple(work_facts(report)),
         stages=stages,
-        findings=tuple(pipeline_facts(section, members, stages)),
-        averaging=tuple(averaging_facts(section)) if run["mode"] == "collective" else (),
-        accepted=contributions_text(service_of(report, "contributions"), members.own_id),
+        findings=tuple(pipeline_facts(pipeline, members, stages)),
+        averaging=tuple(averaging_facts(services.get("collective", {}))),
+        accepted=contributions_text(services.get("contributions"), members.own_id),
         membership=tuple(membership_facts(report)),
         lending=tuple(lending_facts(report)),
         lifetime=lifetime_text(report),
@@ -109,14 +115,26 @@ def view_of(status: Status) -> StatusView:
     )
 
 
-def samples_of(section: Section) -> list[tuple[str, Section]]:
+def samples_of(section: ModeSection) -> list[tuple[str, SampleRow]]:
     """Return the generated samples, each with a prefix that tells them apart."""
     taught = section.get("taught_sample")
     found = [("held out: " if taught else "", section.get("sample")), ("taught: ", taught)]
     return [(prefix, item) for prefix, item in found if item]
 
 
-def _answers(section: Section) -> Answers:
+def _computing(task: ComputingStatus) -> str:
+    """Name each key, because a later daemon may add others."""
+    progress = TaskProgress(
+        seconds=task["seconds"],
+        layers_computed=task["layers_computed"],
+        direction=task["direction"],
+        layer=task["layer"],
+        layers=task["layers"],
+    )
+    return str(progress)
+
+
+def _answers(section: ModeSection) -> Answers:
     try:
         return Answers.from_plain(section.get("answers") or {})
     except SchemaError:  # absent, or from a later daemon

@@ -39,7 +39,6 @@ from murmura.node.stored.members import known_members
 from murmura.node.stored.run.last_run import addressed_run
 from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.node.stored.status_view.sections import section_of
 from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.amendments.amendment import CONTINUE
 from murmura.protocols.amendments.chain import Chain
@@ -50,6 +49,7 @@ from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import decode
 from murmura.protocols.shown import shown
+from murmura.protocols.status.node import NodeStatus
 
 _SILENCE_S: Final = 60.0
 _PEER_OPTIONS: Final = ("allow", "disallow", "ban", "unban")
@@ -203,7 +203,9 @@ def _daemon_of(paths: Paths) -> Daemon | None:
 
 def _refuse_during_dispute(daemon: Daemon) -> None:
     """An amendment would make a faulty host's work the start of the run."""
-    if (section_of(daemon("status")).get("audits") or {}).get("halted"):
+    status: NodeStatus = daemon("status")
+    audits = status["services"].get("pipeline", {}).get("audits")
+    if audits and audits.get("halted"):
         raise ConfigError(
             "a host is accused of wrong results, and its work is still in the model",
             "settle that first, as `murmura status` describes",

@@ -16,7 +16,9 @@ from murmura.node.machine.control.client import ControlClient
 from murmura.node.machine.host.hints import complete_hints
 from murmura.node.modes import MODES, info_of
 from murmura.node.stored.status_view.members import members_of
+from murmura.node.stored.status_view.sections import section_of
 from murmura.protocols.shown import shown
+from murmura.protocols.status.node import NodeStatus
 
 DEADLINE_S_MAX = 3600.0
 """The longest deadline that the daemon accepts."""
@@ -85,7 +87,7 @@ def _wait_until_gone(client: ControlClient, drain_s: float) -> None:
     said = {""}
     while (elapsed_s := time.monotonic() - began_s) < timeout_s:
         try:
-            report = client.call("status")
+            report = client.status()
             waiting = waits_for(report)
             if report["life"].get("saving"):
                 timeout_s = max(timeout_s, round(elapsed_s) + _MARGIN_S)
@@ -107,7 +109,7 @@ def _wait_until_gone(client: ControlClient, drain_s: float) -> None:
     )
 
 
-def waits_for(report: dict[str, Any]) -> str:
+def waits_for(report: NodeStatus) -> str:
     """Describe what a draining node is waiting for; empty if it is only tearing down."""
     if report["life"]["state"] != "draining":
         return ""
@@ -117,7 +119,7 @@ def waits_for(report: dict[str, Any]) -> str:
     return f"draining: {reason}" if reason else ""
 
 
-def mode_waits_for(report: dict[str, Any]) -> str:
+def mode_waits_for(report: NodeStatus) -> str:
     mode = report["run"]["mode"] or ""
-    reason = info_of(mode).waits_for(report["services"].get(mode, {})) if mode in MODES else ""
+    reason = info_of(mode).waits_for(section_of(report)) if mode in MODES else ""
     return reason and members_of(report).named(reason)

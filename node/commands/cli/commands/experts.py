@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 import click
 
@@ -20,6 +20,7 @@ from murmura.node.commands.results.opening import open_result, result_errors
 from murmura.node.errors import NodeError
 from murmura.node.stored.status_view.members import members_of, name_of
 from murmura.protocols.shown import counted, shown
+from murmura.protocols.status.moe import ExpertRow, MoeSection
 from murmura.swarm.export.result import HasExperts
 
 _COLUMNS: Final = ("expert", "host", "epoch", "rows", "steps", "staleness", "age")
@@ -94,7 +95,7 @@ def _list_routed(result: HasExperts, *, score: bool, as_json: bool) -> None:
 
 def _list_hosted(node: ChosenNode, *, heat: bool, as_json: bool) -> None:
     with node.connect() as client:
-        status = client.call("status")
+        status = client.status()
     section = status["services"].get("moe", {})
     if status["life"]["state"] == "paused":
         raise NodeError(
@@ -105,16 +106,20 @@ def _list_hosted(node: ChosenNode, *, heat: bool, as_json: bool) -> None:
             "this node knows of no experts", "the run's mode is not moe, or it has not started"
         )
     if as_json:
-        print_json({key: section[key] for key in ("grid", "layers", "table", "members")})
+        listing: MoeSection = {
+            "grid": section["grid"],
+            "layers": section["layers"],
+            "table": section["table"],
+            "members": section["members"],
+        }
+        print_json(listing)
         return
     names = members_of(status).names
     for line in heat_lines(section) if heat else table_lines(section["table"], names):
         click.echo(line)
 
 
-def table_lines(
-    rows: Sequence[Mapping[str, Any]], names: Mapping[str, str] | None = None
-) -> Sequence[str]:
+def table_lines(rows: Sequence[ExpertRow], names: Mapping[str, str] | None = None) -> Sequence[str]:
     """Return one line for each expert."""
     return _aligned(_COLUMNS, [_cells(row, names or {}) for row in rows])
 
@@ -127,7 +132,7 @@ def _aligned(columns: Sequence[str], cells: Sequence[Sequence[str]]) -> list[str
     ]
 
 
-def _cells(row: Mapping[str, Any], names: Mapping[str, str]) -> tuple[str, ...]:
+def _cells(row: ExpertRow, names: Mapping[str, str]) -> tuple[str, ...]:
     answering = [*row["hosts"], *row.get("replicas", ())]
     host = "nobody" if not answering else ("here" if row["here"] else name_of(answering[0], names))
     more = f" +{len(answering) - 1}" if len(answering) > 1 else ""

@@ -72,7 +72,7 @@ def _show_progress(request: ControlClient, watch: ControlClient) -> None:
     said_s = -math.inf
     while not request.has_answer(_POLL_S):
         try:
-            waiting = mode_waits_for(watch.call("status"))
+            waiting = mode_waits_for(watch.status())
         except NotRunningError:
             return
         if waiting not in ("", said) and time.monotonic() >= said_s + _REPORT_S:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import time
 from datetime import datetime
-from typing import Any, Final
+from typing import Final
 
 import click
 
@@ -16,6 +16,7 @@ from murmura.node.commands.cli.options import json_option, node_options, print_j
 from murmura.node.errors import ControlError, NodeError, NotRunningError
 from murmura.node.machine.host.hints import complete_hints
 from murmura.protocols.shown import shown
+from murmura.protocols.status.node import NodeStatus
 
 _SPAN: Final = re.compile(r"(?:(\d+(?:\.\d+)?)([smhd]))")
 _UNITS_S: Final = {"s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0}
@@ -85,7 +86,7 @@ def _wait_until_paused(node: ChosenNode) -> None:
     while time.monotonic() - began_s < WAIT_S:
         try:
             with node.connect() as client:
-                status: dict[str, Any] = client.call("status")
+                status = client.status()
         except (ControlError, NotRunningError):
             time.sleep(_POLL_S)
             continue
@@ -106,5 +107,5 @@ def _wait_until_paused(node: ChosenNode) -> None:
     raise NodeError(f"the node has not paused after {WAIT_S:g} s", "check its log")
 
 
-def _is_pause_due(status: dict[str, Any]) -> bool:
+def _is_pause_due(status: NodeStatus) -> bool:
     return bool(status["services"].get("pausing", {}).get("paused", True))

@@ -6,7 +6,6 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
 
 import click
 
@@ -19,6 +18,7 @@ from murmura.node.machine.light.ask import status_of
 from murmura.node.stored.status_view.activity import remote_activity
 from murmura.node.stored.status_view.contributions import contributions_text
 from murmura.protocols.shown import shown
+from murmura.protocols.status.node import NodeStatus
 
 _WATCH_S = 1.0
 
@@ -72,7 +72,7 @@ def command(
         return _watch(lambda: node.connect())
     with _connect(node) as client:
         while True:
-            report = client.call("status")
+            report = client.status()
             _show(report, as_json=as_json, everything=everything)
             if not watch:
                 return exit_codes.OK if report["healthy"] else exit_codes.UNHEALTHY
@@ -102,9 +102,9 @@ def _watch(connect_to_node: Callable[[], ControlClient]) -> int:
     """Draw until Ctrl-C. Each refresh reconnects, since the daemon may have restarted."""
     from murmura.node.commands.cli.watch import watch
 
-    def ask() -> dict[str, Any]:
+    def ask() -> NodeStatus:
         with connect_to_node() as client:
-            report: dict[str, Any] = client.call("status")
+            report = client.status()
             with suppress(ControlError):  # older daemons have no history
                 report["history"] = client.call("history")
         return report
@@ -112,7 +112,7 @@ def _watch(connect_to_node: Callable[[], ControlClient]) -> int:
     return watch(ask)
 
 
-def _show(report: dict[str, Any], *, as_json: bool, everything: bool) -> None:
+def _show(report: NodeStatus, *, as_json: bool, everything: bool) -> None:
     if as_json:
         print_json(report)
         return
