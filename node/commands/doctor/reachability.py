@@ -7,8 +7,8 @@ ask non-members to dial this node back.
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from collections.abc import Iterator
+from typing import Final
 
 from murmura.node.commands.doctor.finding import Finding
 from murmura.node.errors import NodeError
@@ -18,6 +18,7 @@ from murmura.node.machine.host.paths import Paths
 from murmura.node.machine.light.ask import status_of
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.status.node import NodeStatus
+from murmura.protocols.status.remote import RemoteStatus
 
 PEERS_ASKED_MAX: Final = 3
 """Each unresponsive peer may take 20 s. One response is enough."""
@@ -85,7 +86,7 @@ def second_time(
         yield Finding("reached a second time", False, problem, hint)
 
 
-def _compared(status: Mapping[str, Any], *, compare_clock: bool) -> Iterator[Finding]:
+def _compared(status: RemoteStatus, *, compare_clock: bool) -> Iterator[Finding]:
     theirs = status["software"]
     if theirs is not None and theirs != SOFTWARE_VERSION:
         detail = f"this is {SOFTWARE_VERSION}, a peer runs {theirs}"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from murmura.node.daemon.monitoring.presence import Presence
 from murmura.node.daemon.participation.participation import Participation
@@ -12,12 +12,13 @@ from murmura.node.machine.light.question import report
 from murmura.protocols.ids import PeerID
 from murmura.protocols.invite import check_address
 from murmura.protocols.run.public import PublicStatus
+from murmura.protocols.status.remote import TopRow
 from murmura.swarm.public_rpcs import DETAILED, STATUS
 
 _ASKED_MAX: Final = 64
 
 
-async def member_rows(participation: Participation, params: Params) -> list[dict[str, Any]]:
+async def member_rows(participation: Participation, params: Params) -> list[TopRow]:
     """Return a row for this node, and one for each member that is connected or remembered."""
     me = participation.peer_id
     remembered = set(map(check_address, participation.membership.targets(me)))
@@ -36,10 +37,10 @@ async def member_rows(participation: Participation, params: Params) -> list[dict
     problems = {peer: its.problem for peer, its in reports.items() if its.problem}
     names = participation.names.known | {me: participation.machine.config.name}
     return [
-        row | {"name": names.get(peer) or None, "reported_problem": problems.get(peer)}
+        {**row, "name": names.get(peer) or None, "reported_problem": problems.get(peer)}
         for peer, row in rows.items()
     ]
 
 
-def _row(peer: PeerID, status: PublicStatus) -> dict[str, Any]:
+def _row(peer: PeerID, status: PublicStatus) -> TopRow:
     return {"address": f"/p2p/{peer}", "status": report(status, skew_s=None), "problem": None}

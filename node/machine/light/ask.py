@@ -9,17 +9,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import closing
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from murmura.node.errors import ConfigError, UnavailableError
 from murmura.node.machine.p2pd.binary import find_p2pd
+from murmura.protocols.status.remote import RemoteStatus, TopRow
 
 if TYPE_CHECKING:
     from murmura.node.machine.light import by_libp2p, rounds
     from murmura.node.machine.light.short_p2pd import ShortP2pd
 
 
-def status_of(address: str, *, invite: str | None = None) -> dict[str, Any]:
+def status_of(address: str, *, invite: str | None = None) -> RemoteStatus:
     """Return a remote node's public status.
 
     Args:
@@ -69,11 +70,12 @@ class Asker:
 
             self._rounds = by_libp2p.Rounds(self._addresses, invite)
 
-    def round(self) -> list[dict[str, Any]]:
+    def round(self) -> list[TopRow]:
         """Return `address`, `status` or None, `problem` or None per address, in order. Raises NodeError."""
         rows = self._rounds.round()
         return [
-            {"address": address, **row} for address, row in zip(self._addresses, rows, strict=True)
+            {"address": address, "status": row["status"], "problem": row["problem"]}
+            for address, row in zip(self._addresses, rows, strict=True)
         ]
 
     def __enter__(self) -> Asker:

@@ -10,11 +10,12 @@ import json
 import subprocess
 import sys
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final, cast
 
 from murmura.node import exit_codes
 from murmura.node.errors import ConfigError, NodeError, UnavailableError
 from murmura.protocols.shown import shown
+from murmura.protocols.status.remote import QueryOutcome, RemoteStatus
 
 PEER_S: Final = 20.0
 """Time to start an interpreter, import py-libp2p (1.3 s) and query a distant node."""
@@ -29,7 +30,7 @@ def check_installed() -> None:
         )
 
 
-def status_of(address: str, *, invite: str | None = None) -> dict[str, Any]:
+def status_of(address: str, *, invite: str | None = None) -> RemoteStatus:
     """Do what `node.machine.light.ask.status_of` does."""
     check_installed()
     # -P keeps files in the working directory from shadowing modules.
@@ -74,7 +75,7 @@ class Rounds:
         )
         self._say(invite or "")
 
-    def round(self) -> list[dict[str, Any]]:
+    def round(self) -> list[QueryOutcome]:
         """Return a row per address, in order, with optional `status` and `problem`. Raises NodeError."""
         self._say("")
         assert self._child.stdout is not None
@@ -83,7 +84,7 @@ class Rounds:
             assert self._child.stderr is not None
             said = self._child.stderr.read()
             raise _failure("those nodes", self._child.wait(), said)
-        rows: list[dict[str, Any]] = json.loads(line)
+        rows: list[QueryOutcome] = json.loads(line)
         return rows
 
     def _say(self, line: str) -> None:
@@ -111,11 +112,11 @@ def _failure(address: str, code: int, stderr: str) -> NodeError:
     return NodeError(f"the light client failed: {lines[-1] if lines else reason}")
 
 
-def _parse(raw: bytes) -> dict[str, Any]:
+def _parse(raw: bytes) -> RemoteStatus:
     try:
         report = json.loads(raw)
     except ValueError as error:
         raise NodeError("the light client printed something that is not JSON") from error
     if not isinstance(report, dict):
         raise NodeError("the light client printed something that is not one JSON object")
-    return report
+    return cast("RemoteStatus", report)

@@ -10,7 +10,7 @@ import math
 import socket
 import time
 from contextlib import ExitStack, suppress
-from typing import Any, Final
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
@@ -39,6 +39,7 @@ from murmura.node.machine.p2pd.control_pb2 import (
 from murmura.node.machine.p2pd.framing import MessageTooLongError, decode_length, encode_delimited
 from murmura.protocols.ids import PeerID
 from murmura.protocols.invite import Invite
+from murmura.protocols.status.remote import RemoteStatus
 
 START_S: Final = 60.0
 """p2pd's startup timeout. It takes 0.5 s, far more on a busy machine. An exit is detected at once."""
@@ -72,7 +73,7 @@ class Questions:
 
     def ask(
         self, target: Target, invite: Invite | None, deadline_s: float = DEADLINE_S
-    ) -> dict[str, Any]:
+    ) -> RemoteStatus:
         """Return a node's status as formatted by `node.machine.light.question.report`.
 
         Raises:
@@ -192,7 +193,7 @@ class _Line:
         self.close()
 
 
-def _converse(line: _Line, question: Question) -> dict[str, Any]:
+def _converse(line: _Line, question: Question) -> RemoteStatus:
     stream = StreamOpenRequest(
         peer=question.server, proto=[PROTOCOL], timeout=math.ceil(line.left_s()) + 1
     )

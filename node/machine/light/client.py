@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 import trio
 
 from murmura.node.machine.light import lean_libp2p  # noqa: F401 - must come before libp2p
+from murmura.protocols.status.remote import QueryOutcome
 
 # isort: split
 from libp2p.crypto.ed25519 import create_new_key_pair
@@ -158,9 +159,9 @@ def answer_rounds(addresses: list[str], deadline_s: float) -> int:
 
 async def _ask_all(
     targets: list[Target], deadline_s: float, invite: Invite | None
-) -> list[dict[str, Any]]:
+) -> list[QueryOutcome]:
     """Return a row for each target, in their order: its status, or the problem."""
-    rows: list[dict[str, Any]] = [{} for _ in targets]
+    rows: list[QueryOutcome] = [{"status": None, "problem": None} for _ in targets]
     limit = trio.CapacityLimiter(AT_ONCE)
 
     async def ask(index: int, target: Target) -> None:

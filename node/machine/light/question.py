@@ -38,6 +38,7 @@ from murmura.protocols.run.public import (
     public_status_untrusted,
 )
 from murmura.protocols.schema import encode
+from murmura.protocols.status.remote import RemoteDetails, RemoteStatus
 
 DEADLINE_S: Final = 10.0
 """Timeout of a whole query. A node across the world needs about 7 round trips, or 2 s."""
@@ -97,17 +98,30 @@ def read_invite(text: str) -> Invite:
         raise ConfigError(f"--join: {error}") from error
 
 
-def report(status: PublicStatus, skew_s: float | None) -> dict[str, Any]:
+def report(status: PublicStatus, skew_s: float | None) -> RemoteStatus:
     """Return the report to print."""
-    facts = encode(status)
-    del facts["time_s"]
-    facts["run"] = str(status.run) if status.run else None
-    if isinstance(status, DetailedStatus):
-        table = status.contributions
-        facts["name"] = table.name or None
-        facts["contributions"] = summarize(table.entries, table.unit)
-    skew = None if skew_s is None else round(skew_s, 3) + 0.0
-    return {"schema_version": SCHEMA_VERSION, **facts, "clock_skew_seconds": skew}
+    return {
+        "schema_version": SCHEMA_VERSION,
+        "software": status.software,
+        "state": status.state,
+        "state_seconds": status.state_seconds,
+        "run": str(status.run) if status.run else None,
+        "run_name": status.run_name,
+        "mode": status.mode,
+        "in_run": status.in_run,
+        "role": status.role,
+        "step": status.step,
+        "peers": status.peers,
+        **_details(status),
+        "clock_skew_seconds": None if skew_s is None else round(skew_s, 3) + 0.0,
+    }
+
+
+def _details(status: PublicStatus) -> RemoteDetails:
+    if not isinstance(status, DetailedStatus):
+        return {}
+    table = status.contributions
+    return {"contributions": summarize(table.entries, table.unit), "name": table.name or None}
 
 
 class Question:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import queue
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from murmura.node.errors import NodeError
 from murmura.node.machine.light.by_p2pd import HeldBackError, Questions
 from murmura.node.machine.light.question import AT_ONCE, read_invite, read_target
 from murmura.node.machine.light.short_p2pd import ShortP2pd
 from murmura.protocols.ids import PeerID
+from murmura.protocols.status.remote import QueryOutcome
 
 
 class Rounds:
@@ -34,9 +34,9 @@ class Rounds:
             self._p2pd.stop()
             raise
 
-    def round(self) -> list[dict[str, Any]]:
+    def round(self) -> list[QueryOutcome]:
         """Return a row per address, in order, with optional `status` and `problem`. Raises NodeError."""
-        rows: list[dict[str, Any]] = [{} for _ in self._targets]
+        rows: list[QueryOutcome] = [{"status": None, "problem": None} for _ in self._targets]
         held_back = self._ask({target.peer for target in self._targets}, rows)
         if held_back:
             # p2pd backs off for up to minutes after a failed dial. A new p2pd has no backoff state.
@@ -45,7 +45,7 @@ class Rounds:
             self._ask(held_back, rows)
         return rows
 
-    def _ask(self, peers: set[PeerID], rows: list[dict[str, Any]]) -> set[PeerID]:
+    def _ask(self, peers: set[PeerID], rows: list[QueryOutcome]) -> set[PeerID]:
         """Fill in these peers' rows, and return the peers in p2pd's dial backoff."""
         waiting: queue.SimpleQueue[PeerID] = queue.SimpleQueue()
         for peer in sorted(peers):
@@ -71,7 +71,7 @@ class Rounds:
             thread.join()
         return held_back
 
-    def _ask_one(self, peer: PeerID, rows: list[dict[str, Any]]) -> bool:
+    def _ask_one(self, peer: PeerID, rows: list[QueryOutcome]) -> bool:
         """Query a peer at each of its addresses in turn, as p2pd has one connection per peer."""
         held_back = False
         for index, target in enumerate(self._targets):

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 from murmura.node.stored.status_view.members import MembersView
 from murmura.node.stored.status_view.sections import section_of
@@ -13,6 +13,7 @@ from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.shown import duration, listed
 from murmura.protocols.status.mode import ModeSection
 from murmura.protocols.status.node import NodeStatus
+from murmura.protocols.status.remote import RemoteStatus
 
 Tone: TypeAlias = Literal["good", "idle", "bad"]
 
@@ -55,9 +56,9 @@ def activity(state: str, facts: ModeSection, *, healthy: bool, lacks_stage: bool
     return "training" if facts.get("in_run") and not is_stalled else "waiting"
 
 
-def remote_activity(status: Mapping[str, Any]) -> str:
+def remote_activity(status: RemoteStatus) -> str:
     """Return what another node does. Its public status does not say whether the run has finished."""
-    state: str = status["state"]
+    state = status["state"] or ""
     if state != LifecycleState.SERVING:
         return state
     return _BY_ROLE.get(status.get("role") or "", "active")

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any
 
 from murmura.node.stored.status_view.activity import remote_activity
 from murmura.node.stored.status_view.members import name_of
 from murmura.protocols.shown import shown_all
+from murmura.protocols.status.remote import TopRow
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,18 +32,19 @@ class NodeRow:
     """In the node's own words."""
 
 
-def rows_of(nodes: Sequence[Mapping[str, Any]]) -> list[NodeRow]:
+def rows_of(nodes: Sequence[TopRow]) -> list[NodeRow]:
     """Interpret the `nodes` of `murmura top --json`."""
     accepted = _accepted(nodes)
     return [_row(shown_all(node), accepted.get(_peer_id(node))) for node in nodes]
 
 
-def _row(node: Mapping[str, Any], accepted: str | None) -> NodeRow:
+def _row(node: TopRow, accepted: str | None) -> NodeRow:
     status = node["status"]
-    name = (status or {}).get("name") or node.get("name") or name_of(_peer_id(node), {})
+    own_name = status.get("name") if status else None
+    name = own_name or node.get("name") or name_of(_peer_id(node), {})
     row = NodeRow(address=node["address"], name=name, activity="", accepted=accepted)
     if status is None:
-        return replace(row, activity=node["problem"])
+        return replace(row, activity=node["problem"] or "")
     if status["state"] is None:
         return replace(row, activity="up; its run is private", responds=True)
     return replace(
@@ -61,18 +62,19 @@ def _row(node: Mapping[str, Any], accepted: str | None) -> NodeRow:
     )
 
 
-def _accepted(rows: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+def _accepted(rows: Sequence[TopRow]) -> dict[str, str]:
     """Return the median of what the other nodes have recorded for each peer."""
     statuses = {_peer_id(row): row["status"] for row in rows if row["status"]}
     figures: dict[str, list[tuple[int, str]]] = {}
     for witness, status in statuses.items():
         table = status.get("contributions", {})
         for peer, entry in {e["peer_id"]: e for e in table.get("contributors", ())}.items():
-            if peer != witness and statuses.get(peer, status)["run"] == status["run"]:
+            is_same_run = statuses.get(peer, status)["run"] == status["run"]
+            if peer != witness and is_same_run:
                 figures.setdefault(peer, []).append((entry["accepted"], table["unit"]))
     medians = {peer: sorted(found)[(len(found) - 1) // 2] for peer, found in figures.items()}
     return {peer: f"{count:,} {unit}" for peer, (count, unit) in medians.items()}
 
 
-def _peer_id(row: Mapping[str, Any]) -> str:
-    return str(row["address"].rpartition("/")[2])
+def _peer_id(row: TopRow) -> str:
+    return row["address"].rpartition("/")[2]

@@ -128,10 +128,10 @@ def _show_peer(address: str, invite: str | None, *, as_json: bool) -> int:
     if as_json:
         print_json(report)
         return exit_codes.OK
-    report["contributions"] = contributions_text(report.get("contributions", {})) or None
     if report.get("state"):
         report["state"] = remote_activity(report)
-    facts = {k: v for k, v in report.items() if v is not None and k != "schema_version"}
+    readable = {**report, "contributions": contributions_text(report.get("contributions")) or None}
+    facts = {k: v for k, v in readable.items() if v is not None and k != "schema_version"}
     if not facts:
         click.echo("the node is up; its run is private, so pass --join INVITE for details")
     width = max(map(len, facts), default=0)

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -21,6 +21,7 @@ from murmura.node.stored.status_view.remote import NodeRow, rows_of
 from murmura.protocols.ids import PeerID
 from murmura.protocols.invite import check_address, dial_problem
 from murmura.protocols.shown import duration, shown
+from murmura.protocols.status.remote import TopRow
 
 if TYPE_CHECKING:
     from rich.console import Group
@@ -32,8 +33,6 @@ _ORDER: Final = {"active": 1, "helping": 2, "on standby": 2}
 """On a full screen, all other states come first."""
 _FRAME_LINES: Final = 3
 _WIDE: Final = 100
-
-Row = dict[str, Any]
 
 
 @click.command()
@@ -74,7 +73,7 @@ def command(
         if problem is not None:
             raise click.UsageError(f"{shown(peer)}: {problem}")
     with ExitStack() as stack:
-        ask: Callable[[], list[Row]] = partial(_members, node)
+        ask: Callable[[], list[TopRow]] = partial(_members, node)
         if peers:
             ask = stack.enter_context(Asker(peers, invite=join)).round
         if once or as_json or not sys.stdout.isatty():
@@ -82,7 +81,7 @@ def command(
         return _live(ask, every)
 
 
-def _members(node: ChosenNode) -> list[Row]:
+def _members(node: ChosenNode) -> list[TopRow]:
     try:
         with node.connect() as client:
             return list(client.call("members"))
@@ -104,7 +103,7 @@ def _invite_addresses(text: str) -> tuple[str, ...]:
     return tuple(first.values())
 
 
-def _print_once(rows: Sequence[Row], *, as_json: bool) -> int:
+def _print_once(rows: Sequence[TopRow], *, as_json: bool) -> int:
     if as_json:
         print_json({"schema_version": 1, "nodes": rows})
     else:
@@ -114,11 +113,11 @@ def _print_once(rows: Sequence[Row], *, as_json: bool) -> int:
     return exit_codes.OK if answered else exit_codes.UNAVAILABLE
 
 
-def _live(ask: Callable[[], list[Row]], every_s: float) -> int:
+def _live(ask: Callable[[], list[TopRow]], every_s: float) -> int:
     from rich.live import Live
 
     speed = Speed()
-    rows: list[Row] = []
+    rows: list[TopRow] = []
     with Live(screen=True, auto_refresh=False) as live:
         while True:
             began_s = time.monotonic()
@@ -127,7 +126,7 @@ def _live(ask: Callable[[], list[Row]], every_s: float) -> int:
             except NotRunningError as error:  # it restarts for a pause or an amendment
                 if not rows:
                     raise
-                rows = [rows[0] | {"status": None, "problem": error.reason}]
+                rows = [{**rows[0], "status": None, "problem": error.reason}]
             screen = live_table(rows, speed.saw(rows, began_s), *live.console.size)
             live.update(screen, refresh=True)
             time.sleep(max(0.0, began_s + every_s - time.monotonic()))
@@ -139,11 +138,11 @@ class Speed:
     def __init__(self) -> None:
         self._first: dict[str, tuple[float, int]] = {}
 
-    def saw(self, rows: Sequence[Row], now_s: float) -> dict[str, float]:
+    def saw(self, rows: Sequence[TopRow], now_s: float) -> dict[str, float]:
         """Record a round of reports, and return the known speeds by address."""
         found = {}
         for row in rows:
-            step = (row["status"] or {}).get("step")
+            step = row["status"]["step"] if row["status"] else None
             if step is None:
                 continue
             then_s, before = self._first.setdefault(row["address"], (now_s, step))
@@ -154,7 +153,7 @@ class Speed:
         return found
 
 
-def table_lines(rows: Sequence[Row], speeds: dict[str, float]) -> list[str]:
+def table_lines(rows: Sequence[TopRow], speeds: dict[str, float]) -> list[str]:
     """Return the table as plain lines. Speeds need more than one round."""
     views = rows_of(rows)
     lines = _grid(views, speeds)
@@ -168,7 +167,7 @@ def table_lines(rows: Sequence[Row], speeds: dict[str, float]) -> list[str]:
     ] + _problems(views)
 
 
-def live_table(rows: Sequence[Row], speeds: dict[str, float], width: int, height: int) -> Group:
+def live_table(rows: Sequence[TopRow], speeds: dict[str, float], width: int, height: int) -> Group:
     """Return a screen of this size. If not all nodes fit, those that need attention do."""
     from rich.console import Group
     from rich.table import Table
