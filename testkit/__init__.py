@@ -7,5 +7,6 @@
     catalogue    published checkpoints, and stand-ins for their files
     ports        checks that the stand-ins and the real things both pass
 
+`mypy_plugin` checks the keys of typed dictionaries.
 The other directories have small runs, models and data for the tests of the same name.
 """

@@ -16,11 +16,13 @@ from murmura.node.modes import MODES
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.run.traits import Feature, modes_with, traits_of
+from murmura.protocols.status.node import NodeStatus
 from testkit.contract.launcher import DEVICE_FAULT, DIVERGENCE, FULL_DISK, SLOW_DRAIN, SLOW_STEPS
 from testkit.contract.members import Member
 from testkit.contract.runs import write_lean_run, write_preference_run, write_run
 from testkit.node.processes import daemons
 from testkit.node.short_runs import EXPORT_KEYS
+from testkit.node.status_types import TypeCheck
 from testkit.patience import PATIENCE_S
 
 pytestmark = pytest.mark.process
@@ -186,7 +188,9 @@ def check_status_at_the_end(team):
     for section in team.until(lambda section: section["finished"]):
         assert section["step"] == section["steps"] == team.run.training.steps
         assert (section["problems"], section["diverged"]) == ([], False)
-    section = team.owner.json("status")["services"][team.run.mode]
+    status = team.owner.json("status")
+    assert list(TypeCheck().mismatches(status, NodeStatus)) == []
+    section = status["services"][team.run.mode]
     assert section["loss"] > 0
     assert section["held_out_loss"] > 0
     if team.has(Feature.SAMPLES):

@@ -1,5 +1,6 @@
 """What `murmura status` says while members come and go: real daemons."""
 
+import json
 import re
 import shutil
 import time
@@ -9,9 +10,14 @@ import pytest
 import trio
 
 from murmura.node.daemon.monitoring.presence import WITHHELD, Presence
+from murmura.node.daemon.participation.recording import history_of
 from murmura.node.machine.host.clock import unix_s
+from murmura.node.modes import MODES
 from murmura.node.stored.status_view.view import view_of
+from murmura.protocols.status.node import NodeStatus, RunHistory
+from murmura.protocols.status.remote import TopRow
 from murmura.protocols.validation import ValidationHistory
+from testkit.node.status_types import TypeCheck
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play
 
@@ -31,6 +37,46 @@ def view(node):
 
 async def status(node):
     return (await node.murmura("status")).stdout
+
+
+_CONDITIONAL_KEYS = {
+    *("has_controls", "history", "month_bytes", "month_bytes_max"),
+    *("own_data", "reward", "shards", "work_used"),
+}
+"""These need other settings or displays. Any other key that is declared must be written."""
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_statuses_have_the_declared_keys_and_types_from_start_to_pause(mode):
+    check = TypeCheck()
+    found = set()
+
+    async def watch(nodes):
+        while True:
+            for report in filter(None, (node.status() for node in nodes)):
+                found.update(check.mismatches(report, NodeStatus))
+            await trio.sleep(0.5)
+
+    async def scenario(world):
+        nodes = await Run(world, KINDS[mode]).start(a="", b="", c="")
+        a, _, c = nodes
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch, nodes)
+            await world.until(lambda: all(node.step >= 2 for node in nodes))
+            await c.output("pause")
+            await trio.sleep(10)
+            nursery.cancel_scope.cancel()
+        found.update(check.mismatches(history_of(a.participation), RunHistory))
+        rows = json.loads((await a.murmura("top --json")).stdout)["nodes"]
+        found.update(check.mismatches(rows, list[TopRow]))
+        return found, check.unseen
+
+    mismatches, unseen = play(scenario)
+    assert mismatches == set()
+    assert f"Sections.{mode}" not in unseen
+    not_simulated = ("Sections.", "TransportStatus.")  # other modes, some services and p2pd
+    never_written = {key.partition(".")[2] for key in unseen if not key.startswith(not_simulated)}
+    assert never_written <= _CONDITIONAL_KEYS
 
 
 @pytest.mark.parametrize("kind", ["collective", "gossip", "moe"])

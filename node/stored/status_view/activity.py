@@ -108,9 +108,8 @@ def _awaited(report: NodeStatus, members: MembersView, missing: Sequence[str]) -
         peers = report["services"].get("completion", {}).get("awaited", ())
         names = sorted(members.name_of(peer) for peer in peers if peer not in members.absent)
         return f"{listed(names)} to get the final model" if names else ""
-    reason = paused_holder(report["services"].get("pipeline", {}), members) or section.get(
-        "waiting_for"
-    )
+    holder = paused_holder(report["services"].get("pipeline", {}), members)
+    reason = holder or section.get("waiting_for")
     return reason or (f"a host for {listed(missing)}" if missing else "")
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 from pathlib import Path
-from typing import Any
+from typing import Any, get_type_hints
 
 import pytest
 import trio
@@ -14,9 +14,11 @@ from murmura.node.daemon.training.building import build_services
 from murmura.node.http.metrics import metric_units
 from murmura.node.modes import MODES
 from murmura.node.services import ServiceGroup
+from murmura.protocols.status.node import Sections
 from murmura.swarm.units import Unit
 from testkit.node.nodes import World, invite_of, open_world
 from testkit.node.runs import sha256_of_text, write_right_run
+from testkit.node.status_types import TypeCheck
 from testkit.patience import PATIENCE_S
 from testkit.swarm.data.corpus.runs import write_routed_run
 
@@ -116,6 +118,7 @@ def test_what_a_mode_declares_is_in_its_status(mode: str, tmp_path: Path) -> Non
     passed_s = time.monotonic() - began_s
     # Adding a key: add it to the golden file. Renaming or removing one: raise SCHEMA_VERSION, and say so.
     assert sorted(section) == json.loads(SECTIONS.read_text())[mode]
+    assert list(TypeCheck().mismatches(section, get_type_hints(Sections)[mode])) == []
     for metric in MODES[mode].metrics:
         value = section[metric.key]
         values = value if isinstance(value, list) else [value]
