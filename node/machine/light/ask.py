@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def status_of(address: str, *, invite: str | None = None) -> RemoteStatus:
-    """Return a remote node's public status.
+    """Return a remote node's public status: a dict in the format of `murmura status --peer --json`.
 
     Args:
       address: A multiaddress that ends in `/p2p/<PeerID>`.
