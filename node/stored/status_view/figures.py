@@ -5,14 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from murmura.node.stored.status_view.activity import Activity
-from murmura.node.stored.status_view.members import Members
-from murmura.node.stored.status_view.sections import Section, Status, section_of, service_of
+from murmura.node.stored.status_view.activity import ActivityView
+from murmura.node.stored.status_view.members import MembersView
+from murmura.node.stored.status_view.sections import section_of
 from murmura.protocols.shown import duration
+from murmura.protocols.status.mode import ModeSection
+from murmura.protocols.status.node import NodeStatus, RunHistory
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figures:
+class ProgressFigures:
     """A figure is None while it is unknown, and in a mode that lacks it."""
 
     step: int | None
@@ -52,15 +54,17 @@ def figure_text(value: float | None) -> str | None:
     return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.4g}"
 
 
-def figures_of(report: Status, members: Members, activity: Activity) -> Figures:
+def figures_of(report: NodeStatus, members: MembersView, activity: ActivityView) -> ProgressFigures:
     section = section_of(report)
     count = section.get("peers")
     present = {members.own_id, *(each.peer_id for each in members.others if each.takes_part)}
     if count and any(row["peer_id"] not in present for row in section.get("members", ())):
         count = min(count, len(present))
-    rates = {} if activity.word == "waiting" else section
-    final_step = service_of(report, "delivery").get("final_step")  # its model may not be loaded
-    return Figures(
+    rates: ModeSection = {} if activity.word == "waiting" else section
+    final_step = (
+        report["services"].get("delivery", {}).get("final_step")
+    )  # its model may not be loaded
+    return ProgressFigures(
         step=section.get("step", final_step),
         steps=section.get("steps", final_step),
         loss=section.get("loss"),
@@ -81,13 +85,14 @@ def figures_of(report: Status, members: Members, activity: Activity) -> Figures:
     )
 
 
-def _validation_step(history: Section | None) -> int | None:
+def _validation_step(history: RunHistory | None) -> int | None:
     """Return the step of the latest validation, if the curves were fetched with the status."""
-    points = (history or {}).get("validation")
-    return int(points[-1][0]) if points else None
+    points = history.get("validation") if history else None
+    step = points[-1][0] if points else None
+    return None if step is None else int(step)
 
 
-def tiles_of(figures: Figures, activity: Activity) -> Iterator[Tile]:
+def tiles_of(figures: ProgressFigures, activity: ActivityView) -> Iterator[Tile]:
     step = figure_text(figures.step)
     rate = figures.run_samples_per_second or figures.samples_per_second
     yield Tile("step", f"{step} of {figures.steps:,}" if step and figures.steps else step)

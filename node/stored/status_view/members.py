@@ -7,9 +7,11 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from murmura.node.stored.status_view.sections import Status, section_of, service_of
+from murmura.node.stored.status_view.sections import section_of
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.shown import counted, duration
+from murmura.protocols.status.node import NodeStatus
+from murmura.protocols.status.services import LastContactRow, SelfReportRow
 
 _NAMED_MAX: Final = 8
 _RESTART_S: Final = 30.0
@@ -19,7 +21,7 @@ _COMMAND_OR_SHORT_ID: Final = re.compile(r"`[^`]*`|\b\w{8}\b")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Member:
+class MemberView:
     peer_id: str
     label: str
     """The name, with remarks such as `(paused)`."""
@@ -40,9 +42,9 @@ class Away:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Members:
+class MembersView:
     own_id: str
-    others: tuple[Member, ...]
+    others: tuple[MemberView, ...]
     absent: tuple[str, ...]
     """The IDs of peers that have left or died. A mode may list them for minutes."""
     names: dict[str, str]
@@ -69,36 +71,37 @@ def by_name(peers: Iterable[str], names: Mapping[str, str]) -> list[str]:
     return sorted(peers, key=lambda peer: (peer not in names, names.get(peer, ""), peer))
 
 
-def members_of(report: Status) -> Members:
+def members_of(report: NodeStatus) -> MembersView:
     own_id = report["node"]["peer_id"]
     names = _names(report)
-    presence = service_of(report, "presence")
+    presence = report["services"].get("presence", {})
     absent = tuple(row["peer_id"] for row in presence.get("absent", ()))
     reports = {row["peer_id"]: row for row in presence.get("reports", ())}
     listed = {row["peer_id"] for row in section_of(report).get("members", ())}
 
-    def member(peer: str) -> Member:
-        reported = reports.get(peer, {})
-        pause = _pause(reported)
+    def member(peer: str) -> MemberView:
+        reported = reports.get(peer)
+        pause = _pause(reported) if reported else ""
+        problem = reported.get("problem") if reported else None
         remarks = [pause] if pause else []
         remarks += ["relayed"] if peer in report["network"].get("relayed_peers", ()) else []
-        return Member(
+        return MemberView(
             peer_id=peer,
             label=name_of(peer, names) + (f" ({', '.join(remarks)})" if remarks else ""),
             takes_part=peer in listed and not pause,
             pause=pause,
-            problem=reported.get("problem") or "",
+            problem=problem or "",
         )
 
     others = tuple(map(member, by_name({*listed, *reports} - {own_id, *absent}, names)))
     summary = ", ".join([names[own_id], *_company(report, others), *_skew(report)])
     away = tuple(_away(row, names) for row in presence.get("last_contacts", ()))
-    return Members(
+    return MembersView(
         own_id=own_id, others=others, absent=absent, names=names, summary=summary, away=away
     )
 
 
-def _away(row: Status, names: Mapping[str, str]) -> Away:
+def _away(row: LastContactRow, names: Mapping[str, str]) -> Away:
     seconds = row["seconds_ago"]
     ago = duration(60 * (seconds // 60)).removesuffix(" 0 s") if seconds >= 60 else "under a minute"
     return Away(
@@ -108,7 +111,7 @@ def _away(row: Status, names: Mapping[str, str]) -> Away:
     )
 
 
-def _pause(reported: Status) -> str:
+def _pause(reported: SelfReportRow) -> str:
     if reported.get("state") != LifecycleState.PAUSED:
         return ""
     if (left_s := reported.get("pause_seconds_left")) is None:
@@ -116,10 +119,10 @@ def _pause(reported: Status) -> str:
     return f"paused for about {duration(60 * max(1, round(left_s / 60)))} more"
 
 
-def _names(report: Status) -> dict[str, str]:
+def _names(report: NodeStatus) -> dict[str, str]:
     """The table of contributions also names the members that left before this node started."""
     node = report["node"]
-    credited = service_of(report, "contributions").get("contributors", ())
+    credited = report["services"].get("contributions", {}).get("contributors", ())
     return {
         **{row["peer_id"]: row["name"] for row in credited if row["name"]},
         **report["network"].get("names", {}),
@@ -127,9 +130,9 @@ def _names(report: Status) -> dict[str, str]:
     }
 
 
-def _company(report: Status, others: tuple[Member, ...]) -> list[str]:
+def _company(report: NodeStatus, others: tuple[MemberView, ...]) -> list[str]:
     network = report["network"]
-    presence = service_of(report, "presence")
+    presence = report["services"].get("presence", {})
     if presence.get("others_left") and not others:
         return ["the other members have left"]
     if (alone := network.get("alone_since")) and not presence.get("reports"):
@@ -142,6 +145,6 @@ def _company(report: Status, others: tuple[Member, ...]) -> list[str]:
     return ["no other member responds" if presence.get("absent") else "no other members yet"]
 
 
-def _skew(report: Status) -> list[str]:
+def _skew(report: NodeStatus) -> list[str]:
     skew_s = report["network"]["clock_skew_seconds"] or 0.0
     return [f"clock off by {skew_s:+.1f} s"] if abs(skew_s) >= _SKEW_MIN_S else []
