@@ -11,7 +11,7 @@ from murmura.protocols.schema import SchemaError, decode
 from murmura.protocols.shown import counted, shown
 from murmura.swarm.data.corpus.source import plain_text_hash
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.examples.report import DatasetReport
 from murmura.swarm.data.legacy.documents import Documents, read_documents
 from murmura.swarm.data.legacy.text import read_text
 
@@ -97,7 +97,7 @@ def examples_section(
     """Return comments and table of the kind `examples`, for plain text. Raises ConfigError."""
     chosen = {"pattern": pattern, "encoding": encoding, "column": column}
     table = {"kind": "examples"} | {key: value for key, value in chosen.items() if value}
-    report = Report()
+    report = DatasetReport()
     try:
         sha256 = plain_text_hash(_validated(ExamplesSpec, table), pattern, report)
     except DataError as error:

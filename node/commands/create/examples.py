@@ -20,7 +20,7 @@ from murmura.protocols.run import ExamplesSpec
 from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.data.corpus.summary import summary_of
 from murmura.swarm.data.corpus.survey import Limits, Survey, survey
-from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.examples.report import DatasetReport
 from murmura.swarm.data.tasks.kinds import TaskKind
 from murmura.swarm.hub.client import Meter
 from murmura.swarm.huggingface.stopping import answer_ends
@@ -46,7 +46,7 @@ def survey_examples(
     options, kind = with_task(
         reading_options(str(pattern), choices), choices, say, has_weights=has_weights
     )
-    report = Report()
+    report = DatasetReport()
     try:
         found = survey(
             options,

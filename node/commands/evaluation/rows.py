@@ -19,7 +19,7 @@ from murmura.swarm.data.corpus.origins import Origins
 from murmura.swarm.data.corpus.own import tokenize_files
 from murmura.swarm.data.corpus.split import Corpus, Sequences, split_store
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.examples.report import DatasetReport
 from murmura.swarm.data.tasks.settling import with_certain_task, with_pairs
 from murmura.swarm.kinds.opening import open_rows
 
@@ -106,7 +106,7 @@ def _readings(files: LocalFiles, run: RunSpec | None) -> Iterator[LocalFiles]:
 def _read(
     files: LocalFiles, how: Tokenizing, trained: Corpus | None, say: Callable[[str], None]
 ) -> Rows:
-    report = Report()
+    report = DatasetReport()
     origins = Origins()
     keys = {key: getattr(files, key) for key in LocalFiles.LOCAL}
     data = OwnDataSpec(kind="own", chat=how.chat, **keys)

@@ -272,7 +272,7 @@ class Drafter:
         from murmura.node.stored.amendments.context import limits_for
         from murmura.swarm.data.corpus.summary import summary_of
         from murmura.swarm.data.corpus.survey import survey
-        from murmura.swarm.data.examples.report import Report
+        from murmura.swarm.data.examples.report import DatasetReport
 
         if run.has_own_data:
             raise ConfigError(
@@ -284,7 +284,7 @@ class Drafter:
                 f"the data of this run, of the kind {run.data.kind!r}, cannot be replaced"
             )
         model = run.model.require(HuggingFaceSpec) if run.model.has_tokenizer else None
-        report = Report()
+        report = DatasetReport()
         old = run.data.require(ExamplesSpec)
         try:
             found = survey(

@@ -12,7 +12,7 @@ from murmura.swarm.data.corpus.encoding import Encoder
 from murmura.swarm.data.corpus.split import differ_within, learns_within
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Conversation, Record
-from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.examples.report import DatasetReport
 
 
 class Checker:
@@ -23,7 +23,7 @@ class Checker:
         encoder: Encoder,
         chat: ChatFormat | None,
         limit: int,
-        report: Report,
+        report: DatasetReport,
         mismatch: Callable[[ChatFormat, Conversation], str] = lambda chat, conversation: "",
     ) -> None:
         self.skip: list[int] = []

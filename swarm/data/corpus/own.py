@@ -31,7 +31,7 @@ from murmura.swarm.data.errors import DATA_SETTING, DataError
 from murmura.swarm.data.examples.example import Conversation
 from murmura.swarm.data.examples.readers import Reader
 from murmura.swarm.data.examples.reading import read_records
-from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.examples.report import DatasetReport
 from murmura.swarm.state.files import replacing, write_all
 
 _SPLIT_FILE: Final = "own-split.json"
@@ -62,7 +62,7 @@ def open_own(
     """
     if not data.pattern:
         raise DataError(f"each member of this run brings its own data: point {DATA_SETTING} at it")
-    report = Report()
+    report = DatasetReport()
     try:
         store = tokenize_files(data, encoder, context, report, folder, origins)
         if holds_out:
@@ -92,7 +92,7 @@ def tokenize_files(
     data: OwnDataSpec,
     encoder: Encoder,
     context: int,
-    report: Report,
+    report: DatasetReport,
     folder: Path | None = None,
     origins: Origins | None = None,
 ) -> Store:

@@ -13,7 +13,7 @@ from murmura.swarm.data.examples.example import Conversation, Record
 from murmura.swarm.data.examples.prepared import line_of, read_prepared
 from murmura.swarm.data.examples.readers import Reader
 from murmura.swarm.data.examples.reading import read_records
-from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.examples.report import DatasetReport
 
 
 class ExamplesMismatchError(DataError):
@@ -58,7 +58,7 @@ def _reader_of(spec: ExamplesSpec, place: str) -> Reader:
 
 def _verified(spec: ExamplesSpec, place: str, reader: Reader) -> Iterator[Record]:
     digest = hashlib.sha256()
-    report = Report()
+    report = DatasetReport()
     for record in read_records(place, spec, report, reader):
         digest.update(line_of(record))
         yield record
@@ -72,7 +72,7 @@ def _verified(spec: ExamplesSpec, place: str, reader: Reader) -> Iterator[Record
         )
 
 
-def plain_text_hash(spec: ExamplesSpec, place: str, report: Report) -> str:
+def plain_text_hash(spec: ExamplesSpec, place: str, report: DatasetReport) -> str:
     """Return the `data.sha256` of a dataset without conversations. Raises DataError."""
     digest = hashlib.sha256()
     for record in read_records(place, spec, report):

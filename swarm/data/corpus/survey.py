@@ -31,7 +31,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Conversation, Record
 from murmura.swarm.data.examples.prepared import line_of, read_prepared
 from murmura.swarm.data.examples.reading import read_records
-from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.examples.report import DatasetReport
 from murmura.swarm.tokenizers.loading import load_tokenizer
 
 _CONTEXT_MIN: Final = 8
@@ -67,7 +67,7 @@ def survey(
     options: ExamplesSpec,
     model: HuggingFaceSpec | None,
     limits: Limits,
-    report: Report,
+    report: DatasetReport,
     *,
     held_out: float | None = None,
     chat_template: bool = True,
@@ -159,7 +159,7 @@ class _Spool:
         self._examples: Any = examples
         self._sources = sources
 
-    def fill(self, options: ExamplesSpec, report: Report) -> ExamplesSpec:
+    def fill(self, options: ExamplesSpec, report: DatasetReport) -> ExamplesSpec:
         digest = hashlib.sha256()
         for record in read_records(options.pattern, options, report):
             line = line_of(record)

@@ -23,7 +23,7 @@ from murmura.swarm.data.examples.layout import Layouts
 from murmura.swarm.data.examples.numbering import with_chosen_texts
 from murmura.swarm.data.examples.prepared import line_of, parse_line
 from murmura.swarm.data.examples.readers import Reader
-from murmura.swarm.data.examples.report import LineUse, Report, listed
+from murmura.swarm.data.examples.report import DatasetReport, LineUse, listed
 from murmura.swarm.data.examples.row import Row, RowError
 from murmura.swarm.data.examples.selection import EVERYTHING, Selection, is_run_file, select
 from murmura.swarm.data.examples.splits import (
@@ -51,7 +51,10 @@ class DataFiles(NamedTuple):
 
 
 def read_records(
-    place: str, spec: ExamplesSpec | LocalFiles, report: Report, reader: Reader = Reader.SHAPES
+    place: str,
+    spec: ExamplesSpec | LocalFiles,
+    report: DatasetReport,
+    reader: Reader = Reader.SHAPES,
 ) -> Iterator[Record]:
     """Yield the records in an order that is the same on every machine. Raises DataError."""
     paths, splits, field = find_files(place, spec, report, reader)
@@ -71,7 +74,10 @@ def read_records(
 
 
 def find_files(
-    place: str, spec: ExamplesSpec | LocalFiles, report: Report, reader: Reader = Reader.SHAPES
+    place: str,
+    spec: ExamplesSpec | LocalFiles,
+    report: DatasetReport,
+    reader: Reader = Reader.SHAPES,
 ) -> DataFiles:
     """Choose the files to read, and report the others. Raises DataError."""
     if not place.strip():
@@ -92,7 +98,7 @@ def find_files(
 
 
 def _files_to_read(
-    place: str, paths: dict[str, Path], selection: Selection, report: Report
+    place: str, paths: dict[str, Path], selection: Selection, report: DatasetReport
 ) -> dict[str, Split | None]:
     for name in selection.metadata:
         report.skip_file(name, "is metadata")
@@ -121,7 +127,7 @@ class _Reading:
         self,
         parser: Parser,
         spec: ExamplesSpec | LocalFiles,
-        report: Report,
+        report: DatasetReport,
         field: str,
         reader: Reader,
     ) -> None:

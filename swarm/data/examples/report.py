@@ -61,7 +61,7 @@ class _Tally:
             sources.first.append(source[-_TEXT_MAX:])
 
 
-class Report:
+class DatasetReport:
     """Filled while a dataset is read and tokenized. Each passage of a document counts as a row."""
 
     def __init__(self) -> None:

@@ -18,7 +18,7 @@ from murmura.swarm.data.examples.held_out import HeldOutRows
 from murmura.swarm.data.examples.layout import Layouts
 from murmura.swarm.data.examples.readers import Reader
 from murmura.swarm.data.examples.reading import find_files
-from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.examples.report import DatasetReport
 from murmura.swarm.data.examples.row import Row, text_of
 from murmura.swarm.data.examples.selection import EVERYTHING
 from murmura.swarm.data.examples.splits import TABLES, suffix_of
@@ -51,7 +51,7 @@ def sample_of(spec: ExamplesSpec | LocalFiles) -> Sample:
 
 
 def _training_rows(spec: ExamplesSpec | LocalFiles, sample: Sample) -> Iterator[dict[str, Any]]:
-    found = find_files(spec.pattern, spec, Report())
+    found = find_files(spec.pattern, spec, DatasetReport())
     names = [name for name, split in found.splits.items() if split in (None, "train")]
     tables = {name for name in names if suffix_of(name) in TABLES}
     sizes = {name: found.paths[name].stat().st_size for name in names if name not in tables}

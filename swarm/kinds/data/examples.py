@@ -15,7 +15,7 @@ from murmura.swarm.data.corpus.source import check_examples, plain_text_hash, ru
 from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.prepared import line_of
-from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.examples.report import DatasetReport
 from murmura.swarm.data.places import names_any
 from murmura.swarm.data.tasks.settling import with_pairs
 from murmura.swarm.kinds.data.base import DataKind, Reading
@@ -29,7 +29,7 @@ class ExamplesKind(DataKind[ExamplesSpec]):
         return replace(corpus, labels=self.spec.columns.labels)
 
     def survey(self, place: str) -> str:
-        return plain_text_hash(self.spec, place, Report())
+        return plain_text_hash(self.spec, place, DatasetReport())
 
     def check(self, path: str = "") -> None:
         check_examples(self.spec, path)

@@ -21,7 +21,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.prepared import line_of
 from murmura.swarm.data.examples.readers import Reader
 from murmura.swarm.data.examples.reading import read_records
-from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.examples.report import DatasetReport
 from murmura.swarm.data.examples.splits import TABLES as TABLE_SUFFIXES
 from murmura.swarm.data.examples.splits import suffix_of
 from murmura.swarm.data.tasks import sample
@@ -53,7 +53,7 @@ class Reading:
     """What `murmura new` makes of a dataset."""
 
     def __init__(self, path, **options):
-        self.warnings, choices, report = [], Choices(**options), Report()
+        self.warnings, choices, report = [], Choices(**options), DatasetReport()
         data = reading_options(str(path), choices)
         self.data, self.kind = with_task(data, choices, self.warnings.append, has_weights=True)
         self.records = list(read_records(str(path), self.data, report))
@@ -331,6 +331,6 @@ def test_quotes_merge_rows_only_in_a_run_that_began_so(tmp_path):
     found = Reading(path := write(tmp_path / "mail.tsv", literal([HEADER, *rows])))
     assert found.rows == rows
     data = replace(found.data, columns=ColumnsSpec(prompt=("text",), answer="label"))
-    (merged,) = read_records(str(path), data, Report(), Reader.DIALECTS)
+    (merged,) = read_records(str(path), data, DatasetReport(), Reader.DIALECTS)
     stored = replace(data, sha256=hashlib.sha256(line_of(merged)).hexdigest())
     assert list(run_records(stored)) == [merged]

@@ -16,7 +16,7 @@ from murmura.node.stored.run.own_files import with_own_files
 from murmura.protocols.run.data import ColumnsSpec
 from murmura.protocols.schema import encode_for_peers
 from murmura.swarm.data.examples.reading import read_records
-from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.examples.report import DatasetReport
 from testkit.swarm.data.corpus.runs import new, write_rows
 from testkit.swarm.huggingface.folders import make_folder
 
@@ -43,7 +43,7 @@ def read(folder, row, suffix=".jsonl", *, has_weights=True, **options):
     said, choices = [], Choices(**options)
     data = reading_options(str(path), choices)
     data, _ = with_task(data, choices, said.append, has_weights=has_weights)
-    first, *others = (record.example for record in read_records(str(path), data, Report()))
+    first, *others = (record.example for record in read_records(str(path), data, DatasetReport()))
     assert len(others) == 7
     texts = [m.content for m in first.messages] if hasattr(first, "messages") else [first.text]
     return [text.replace("0", "#").strip() for text in texts], said

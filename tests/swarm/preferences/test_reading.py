@@ -13,7 +13,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Passage
 from murmura.swarm.data.examples.pairs import pair_of
 from murmura.swarm.data.examples.reading import read_records
-from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.examples.report import DatasetReport
 from murmura.swarm.data.tasks.settling import with_pairs
 from murmura.swarm.kinds.opening import open_rows
 from murmura.swarm.tokenizers.loading import load_tokenizer
@@ -47,7 +47,7 @@ LAYOUTS = {
 
 def read(path, report=None):
     files = with_pairs(LocalFiles(pattern=str(path)))
-    return [record.example for record in read_records(str(path), files, report or Report())]
+    return [record.example for record in read_records(str(path), files, report or DatasetReport())]
 
 
 def texts(pair):
@@ -96,7 +96,7 @@ def test_plain_texts_lose_nothing_when_their_prompt_is_found():
 def test_what_is_no_pair_is_left_out_and_reported(tmp_path, change, reason):
     write_rows(tmp_path / "data" / "pairs.jsonl", [PLAIN, PLAIN | change])
     (tmp_path / "data" / "notes.txt").write_text("Some notes.")
-    report = Report()
+    report = DatasetReport()
     assert len(read(tmp_path / "data", report)) == 1
     assert reason in report.omissions()[0]
     assert "notes.txt" in report.omissions()[1]

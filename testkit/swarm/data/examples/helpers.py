@@ -6,7 +6,7 @@ from pathlib import Path
 from murmura.protocols.run.data import ExamplesSpec
 from murmura.swarm.data.examples.example import Passage, Record
 from murmura.swarm.data.examples.reading import read_records
-from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.examples.report import DatasetReport
 
 QA = {"question": "Q", "answer": "A"}
 CARD = """---
@@ -33,7 +33,7 @@ def write(path: Path, content: str | bytes) -> Path:
 
 
 def read(place: Path | str, **options) -> tuple[list[Record], str]:
-    report = Report()
+    report = DatasetReport()
     spec = ExamplesSpec(kind="examples", sha256="0" * 64, **options)
     return list(read_records(str(place), spec, report)), "\n".join(report.lines())
 

@@ -1,10 +1,10 @@
 """The report's size does not depend on the dataset's."""
 
-from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.examples.report import DatasetReport
 
 
 def test_report_is_bounded_and_escaped():
-    report = Report()
+    report = DatasetReport()
     for number in range(1000):
         report.count_row()
         report.skip(f"reason {number}", "\x1b[2J")
