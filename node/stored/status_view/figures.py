@@ -61,9 +61,8 @@ def figures_of(report: NodeStatus, members: MembersView, activity: ActivityView)
     if count and any(row["peer_id"] not in present for row in section.get("members", ())):
         count = min(count, len(present))
     rates: ModeSection = {} if activity.word == "waiting" else section
-    final_step = (
-        report["services"].get("delivery", {}).get("final_step")
-    )  # its model may not be loaded
+    delivery = report["services"].get("delivery", {})
+    final_step = delivery.get("final_step")  # its model may not be loaded
     return ProgressFigures(
         step=section.get("step", final_step),
         steps=section.get("steps", final_step),

@@ -34,9 +34,8 @@ def problems_of(report: NodeStatus) -> list[str]:
 def notices_of(report: NodeStatus, members: MembersView) -> Iterator[Notice]:
     for problem in report["unhealthy_reasons"]:
         yield Notice("problem", members.named(problem))
-    is_settled = report["network"]["peers"] or report["services"].get("presence", {}).get(
-        "others_left"
-    )
+    presence = report["services"].get("presence", {})
+    is_settled = report["network"]["peers"] or presence.get("others_left")
     is_resting = report["services"].get("pausing", {}).get("is_resting")
     if not (report["healthy"] and (is_settled or is_resting)):
         for failure in dict.fromkeys(failed_dials(report["services"], members.away)):
