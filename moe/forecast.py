@@ -10,11 +10,13 @@ from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.moe.settings import COSINE_WIDTH, MoeSpec, grids_of, sizes_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
+from murmura.protocols.run.optimizer import MuonSpec
 from murmura.swarm.gossip.forecast import with_references
 from murmura.swarm.mode_info import Forecast
 from murmura.swarm.models.footprint import (
     Activations,
     Savings,
+    adam_trunk_parameters,
     microbatch_tokens,
     optimizer_vectors,
     temporary_bytes,
@@ -41,10 +43,22 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     spec = run.settings(MoeSpec)
     activations = Activations.of(model, whole(model))
     tokens = run.training.batch * run.sample_tokens_max
-    trunk = _state(run, "a trainer's trunk", trunk_parameters(model, spec), _TRUNK_VECTORS)
+    trunk = _state(
+        run,
+        "a trainer's trunk",
+        trunk_parameters(model, spec),
+        vectors=_TRUNK_VECTORS,
+        adam_parameters=adam_trunk_parameters(model),
+    )
     trunk = with_references(trunk, spec.averaging(), trunk.parameters)
-    name = f"each of {expert_count(run)} experts"
-    expert = _state(run, name, expert_parameters(model, spec), _EXPERT_VECTORS)
+    size = expert_parameters(model, spec)
+    expert = _state(
+        run,
+        f"each of {expert_count(run)} experts",
+        size,
+        vectors=_EXPERT_VECTORS,
+        adam_parameters=size if _experts_use_adam(run) else 0,
+    )
     if model.has_tokenizer:
         least = trunk_activations(model).size(
             spec.microbatches * run.sample_tokens_max, Savings(chunked_loss=True)
@@ -76,9 +90,21 @@ def node_forecast(run: RunSpec, nodes: int) -> Forecast:
     )
 
 
-def _state(run: RunSpec, name: str, parameters: int, vectors: int) -> Forecast:
+def _experts_use_adam(run: RunSpec) -> bool:
+    """In a run with Muon. The byte model's experts ignore `expert_scale`."""
+    optimizer = run.optimizer
+    is_scaled = isinstance(optimizer, MuonSpec) and optimizer.expert_scale > 0
+    return is_scaled and run.model.has_tokenizer
+
+
+def _state(
+    run: RunSpec, name: str, parameters: int, *, vectors: int, adam_parameters: int
+) -> Forecast:
+    """With Muon, only the `adam_parameters` have a second moment."""
     vector = parameters * DTYPE_BYTES[run.model.dtype]
     moments = optimizer_vectors(run.optimizer)
+    if isinstance(run.optimizer, MuonSpec):
+        moments = 1 + min(1.0, adam_parameters / parameters)
     return Forecast(
         name,
         parameters,

@@ -216,6 +216,7 @@ def _checked_samples(pace: Pace) -> float:
 
 
 def _backup_bytes_s(run: RunSpec, nodes: int) -> float:
+    """A backup has zeros in place of Muon's second moment, because earlier releases expect it."""
     spec = run.settings(MoeSpec)
     hosted = expert_count(run) / nodes * expert_parameters(sizes_of(run), spec)
     state = hosted * DTYPE_BYTES[run.model.dtype] * (1 + optimizer_vectors(run.optimizer))

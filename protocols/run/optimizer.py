@@ -48,6 +48,11 @@ class ScheduleSpec:
             usual = self.LR_MIN if self.lr >= self.LR_MIN else self.LR_MIN_SHARE * self.lr
             object.__setattr__(self, "lr_min", usual)
 
+    @property
+    def has_lean_experts(self) -> bool:
+        """Whether the weights and the momentum of a mixture's experts are in 16 bits."""
+        return False
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AdamWSpec(ScheduleSpec):
@@ -127,10 +132,14 @@ class MuonSpec(ScheduleSpec):
 
     def __post_init__(self) -> None:
         ScheduleSpec.__post_init__(self)
-        if self.expert_bits == 16 and (self.expert_scale or not self.experts):
+        if self.has_lean_experts and (self.expert_scale or not self.experts):
             raise SchemaError(
                 "expert_bits", "16-bit experts use Muon: set experts = true, without expert_scale"
             )
+
+    @property
+    def has_lean_experts(self) -> bool:
+        return self.expert_bits == 16
 
 
 OptimizerSpec: TypeAlias = AdamWSpec | SgdSpec | MuonSpec

@@ -18,7 +18,7 @@ from murmura.protocols.run.data import (
 )
 from murmura.protocols.run.model import ByteTransformerSpec, ModelSpec
 from murmura.protocols.run.objective import Objective, objective_of
-from murmura.protocols.run.optimizer import AdamWSpec, MuonSpec, OptimizerSpec
+from murmura.protocols.run.optimizer import AdamWSpec, OptimizerSpec
 from murmura.protocols.run.security import SecuritySpec
 from murmura.protocols.run.start import StartSpec
 from murmura.protocols.run.tables import TABLES
@@ -212,7 +212,7 @@ class RunSpec(_Common):
     @property
     def has_lean_experts(self) -> bool:
         """Whether the weights and the momentum of a mixture's experts are in 16 bits."""
-        return isinstance(self.optimizer, MuonSpec) and self.optimizer.expert_bits == 16
+        return self.optimizer.has_lean_experts
 
     @property
     def has_examples(self) -> bool:

@@ -116,8 +116,7 @@ def optimizer_vectors(optimizer: OptimizerSpec) -> float:
 
 def lean_parameters(model: Transformer, optimizer: OptimizerSpec) -> int:
     """Count the parameters of 16-bit experts."""
-    is_lean = isinstance(optimizer, MuonSpec) and optimizer.expert_bits == 16
-    return model.mixture.parameters if is_lean and model.mixture else 0
+    return model.mixture.parameters if optimizer.has_lean_experts and model.mixture else 0
 
 
 def trained_bytes(model: Transformer, optimizer: OptimizerSpec) -> int:
@@ -157,10 +156,15 @@ def _adam_parameters(model: Transformer, optimizer: MuonSpec) -> int:
     """Count those that need a second moment: all but the hidden matrices."""
     if model.lora:
         return 0
-    count = _end_parameters(model, whole(model)) + _LAYER_VECTORS * model.layers * model.width
+    count = adam_trunk_parameters(model)
     if model.mixture and (optimizer.expert_scale or not optimizer.experts):
         count += model.mixture.parameters
     return count
+
+
+def adam_trunk_parameters(model: Transformer) -> int:
+    """Count, at most, those outside any experts that Muon leaves to Adam."""
+    return _end_parameters(model, whole(model)) + _LAYER_VECTORS * model.layers * model.width
 
 
 def temporary_bytes(model: Transformer, cut: Cut) -> int:
