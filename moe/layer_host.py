@@ -161,14 +161,16 @@ class LayerHost:
         result, gradients = work.backward(grad_y)
         packed = pack(result)  # first, because a call that runs out of memory is repeated
         lengths = _lengths(gradients)
-        for (index, expert), version in zip(experts.items(), call.backward.versions, strict=True):
-            if self._server.admits_gradient(expert, expert.epoch, version):
-                self._accumulate(
-                    expert, gradients.pop(index, ()), lengths.get(index, 0.0), microbatch
-                )
-            is_due = expert.sequences >= self._run.training.batch - _ROUNDING
-            if is_due and not self._server.is_final:
-                self._step(expert, microbatch.step)
+        versions = call.backward.versions
+        with HostedModule.stepping_together(_modules(experts).values()):
+            for (index, expert), version in zip(experts.items(), versions, strict=True):
+                if self._server.admits_gradient(expert, expert.epoch, version):
+                    self._accumulate(
+                        expert, gradients.pop(index, ()), lengths.get(index, 0.0), microbatch
+                    )
+                is_due = expert.sequences >= self._run.training.batch - _ROUNDING
+                if is_due and not self._server.is_final:
+                    self._step(expert, microbatch.step)
         return LayerReply(_versions(work, call)), packed
 
     def _accumulate(

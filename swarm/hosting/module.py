@@ -11,7 +11,7 @@ It is used for pipeline stages, experts and whole models.
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final
 
@@ -98,6 +98,8 @@ class HostedModule:
                 else:
                     self._second_moments[key] = moment
         self._gradient: Tensor | None = None
+        self._shared_bound: Callable[[], float] | None = None
+        """Set by `stepping_together`."""
         watch_layers(self.module)
 
     @functools.cached_property
@@ -228,8 +230,23 @@ class HostedModule:
 
     def _may_overflow(self, rate: float) -> bool:
         """Return whether a step could overflow. Gradients are bounded, so only rate and parameters matter."""
-        tiny_range = torch.finfo(self.flat.dtype).max < _RANGE_MIN
-        return tiny_range or not (rate <= _RATE_MAX and largest(self.flat) <= _PARAMETER_MAX)
+        if torch.finfo(self.flat.dtype).max < _RANGE_MIN or not rate <= _RATE_MAX:
+            return True
+        bound = self._shared_bound() if self._shared_bound else largest(self.flat)
+        return not bound <= _PARAMETER_MAX
+
+    @staticmethod
+    @contextmanager
+    def stepping_together(modules: Collection[HostedModule]) -> Iterator[None]:
+        """Let these modules of one device take at most one step each, with one wait for all."""
+        bound = functools.cache(lambda: largest_of(module.flat for module in modules))
+        try:
+            for module in modules:
+                module._shared_bound = bound
+            yield
+        finally:
+            for module in modules:
+                module._shared_bound = None
 
     def _apply_or_undo(self, gradient: Tensor, rate: float) -> None:
         held = [self.flat, *self._optimizer_state()]

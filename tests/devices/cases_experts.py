@@ -98,7 +98,7 @@ def test_overlapping_microbatches_and_their_experts_can_share_a_gpu(card, tmp_pa
         assert error_of(on_gpu[name], wanted) < 0.02, name
 
 
-def remote_passes(card, run, device):
+def remote_passes(card, run, device, sequences=1.0):
     """Return the results of both passes through one host's experts, their waits and copied bytes."""
     experts = run.table.grid[0]
     generator = torch.Generator().manual_seed(0)
@@ -110,7 +110,7 @@ def remote_passes(card, run, device):
     def passes(client):
         tickets = {}
         y, versions = client.forward(0, rows, tickets)
-        return y, *client.backward(0, with_gradient, versions, Microbatch(1.0, 0), tickets)
+        return y, *client.backward(0, with_gradient, versions, Microbatch(sequences, 0), tickets)
 
     async def script(team):
         await in_thread(passes, team.client)  # fills the codec's tables
@@ -121,6 +121,8 @@ def remote_passes(card, run, device):
         costs = card.waits, card.copied
         assert results[0].device == results[1].device == torch.device(device)
         assert all(len(team.samples.take(source)) == 2 for source in sources)
+        steps = {team.expert(index).hosted.version for index in range(experts)}
+        assert steps == {2 if sequences == run.training.batch else 0}
         sums = [team.expert(index).hosted.gradient() for index in range(experts)]
         return [each.cpu() for each in (*results, *sums)], *costs
 
@@ -144,3 +146,13 @@ def test_rows_cross_the_bus_encoded_and_without_a_wait_for_each_expert(
         assert copied < WIDE * (14 * ROWS * bits / 8 + 5 * 4 * experts * ROWS_CHECKED)
         assert max(map(error_of, on_gpu, remote_passes(card, run, "cpu")[0])) < 0.02
     assert waits[2] == waits[8] <= 40
+
+
+def test_the_experts_of_a_call_step_without_a_wait_for_each(card, tmp_path):
+    card.require_simulation()
+    waits = {}
+    for experts in (2, 8):
+        (folder := tmp_path / str(experts)).mkdir()
+        run = published_run(folder, hidden_size=WIDE, num_experts=experts, num_experts_per_tok=1)
+        _, waits[experts], _ = remote_passes(card, run, NAME, float(run.training.batch))
+    assert waits[2] == waits[8]

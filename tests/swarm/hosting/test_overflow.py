@@ -25,3 +25,16 @@ def test_a_step_that_overflows_is_undone_as_a_whole(rate: float) -> None:
     hosted.load(before)
     hosted.apply(torch.ones_like(hosted.flat), rate=1e-3)
     assert hosted.version == 2
+
+
+def test_a_step_together_with_others_is_undone_too() -> None:
+    sound, huge = modules = [HostedModule(torch.nn.Linear(4, 3), AdamWSpec()) for _ in range(2)]
+    with HostedModule.stepping_together(modules):
+        sound.apply(torch.ones_like(sound.flat), rate=1e-3)
+    huge.flat.detach().fill_(1e38)  # which the earlier bound does not cover
+    with HostedModule.stepping_together(modules):
+        sound.apply(torch.ones_like(sound.flat), rate=1e3)
+        with pytest.raises(NonFiniteError, match="overflows"):
+            huge.apply(torch.ones_like(huge.flat), rate=1e3)
+    assert (sound.version, huge.version) == (2, 0)
+    assert huge.flat.eq(1e38).all()
