@@ -1,7 +1,8 @@
 """The memory and the estimated training speed of common GPUs.
 
 No speed is measured. Each is 30 to 45% of the vendor's peak for dense 16-bit products with 32-bit
-sums, and less for cards that their power or their memory limits, such as the T4 and the L4.
+sums, and less for cards that their power or their memory limits, such as the T4 and the L4. Speeds
+in float32 are the same share of the peak without tensor cores.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ class Card:
     gb_s: float = 600.0
     """The vendor's memory bandwidth."""
     products: Literal["bfloat16", "float16", "float32"] = "bfloat16"
+    float32_tflops: float | None = None
+    """For a card whose products are in float16: its speed in a run that cannot use them."""
 
     @property
     def key(self) -> str:
@@ -33,9 +36,9 @@ CARDS: Final = (
     Card("GTX 1080", 8, 4, 320, "float32"),
     Card("GTX 1650", 4, 1.5, 128, "float32"),
     Card("GTX 1660", 6, 2.5, 192, "float32"),
-    Card("RTX 2060", 6, 9, 336, "float16"),
-    Card("RTX 2070", 8, 11, 448, "float16"),
-    Card("RTX 2080", 8, 14, 448, "float16"),
+    Card("RTX 2060", 6, 9, 336, "float16", 3),
+    Card("RTX 2070", 8, 11, 448, "float16", 3.5),
+    Card("RTX 2080", 8, 14, 448, "float16", 4.5),
     Card("RTX 3050", 8, 7, 224),
     Card("RTX 3060", 12, 11, 360),
     Card("RTX 3070", 8, 17, 448),
@@ -51,8 +54,8 @@ CARDS: Final = (
     Card("RTX 5090", 32, 70, 1792),
     Card("RTX A6000", 48, 45, 768),
     Card("P100", 16, 4, 732, "float32"),
-    Card("T4", 15, 8, 320, "float16"),
-    Card("V100", 16, 35, 900, "float16"),
+    Card("T4", 15, 8, 320, "float16", 2.5),
+    Card("V100", 16, 35, 900, "float16", 7),
     Card("L4", 22, 20, 300),
     Card("A10", 22, 28, 600),
     Card("A10G", 22, 25, 600),

@@ -33,6 +33,13 @@ def stage_slowdown(card: Card, run: RunSpec) -> float:
     return _SCALED_ROWS_COST if card.products == "float16" or run.objective.has_reference else 1.0
 
 
+def float32_slowdown(card: Card, run: RunSpec) -> float:
+    """16-bit experts exclude float16, so a card without bfloat16 trains their run in float32."""
+    if run.has_lean_experts and card.float32_tflops:
+        return card.tflops / card.float32_tflops
+    return 1.0
+
+
 def _frozen_bytes(card: Card, model: Transformer) -> float:
     """Return what one pass moves for each frozen weight."""
     stored = footprint.FROZEN_BITS[model.base_bits] / 8

@@ -12,7 +12,11 @@ from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.gpu_memory import gpu_products
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.cards import Card, card_named
-from murmura.node.stored.forecast.gpu_passes import microbatch_seconds, stage_slowdown
+from murmura.node.stored.forecast.gpu_passes import (
+    float32_slowdown,
+    microbatch_seconds,
+    stage_slowdown,
+)
 from murmura.node.stored.forecast.memory import Memory, forecasts
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
@@ -113,6 +117,8 @@ class FlopRate:
         tokens = work_tokens(run, staged=staged)
         mean = statistics.fmean(self.flops)
         sample_s = tokens * token_flops(model) / mean * self.slowdown(width=model.width)
+        if self.card:
+            sample_s *= float32_slowdown(self.card, run)
         overhead_s = self.overhead_s(
             layers=model.layers, trained_parameters=trained_numbers(run), model=model
         )

@@ -11,6 +11,7 @@ from murmura.node.commands.create.fitting import NeedsStagesError
 from murmura.node.commands.create.planning import planned_draft
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
+from murmura.node.stored.forecast.cards import CARDS
 from murmura.node.stored.forecast.comparison import plans
 from murmura.node.stored.forecast.disk import DiskUse, checkpoint_bytes
 from murmura.node.stored.forecast.hardware import FlopRate
@@ -94,6 +95,16 @@ def test_plan_says_that_they_fit_and_why_other_modes_lack_them():
     found = plans(planned(3), NodeConfig(), nodes=4, upload_bytes_s=2.5e6, seconds=0, **machines)
     assert (found.plans[0].mode, found.plans[0].fits) == ("collective", True)
     assert any("gossip cannot have 16-bit experts" in line for line in found.impossible)
+
+
+@pytest.mark.parametrize("card", CARDS, ids=lambda card: card.key)
+def test_only_a_card_with_float16_products_trains_them_more_slowly(card):
+    lean = planned(0.2, expert_bits=16)
+    lean_s, plain_s = (
+        FlopRate.of_gpu(card).speed(run, 1e9).sample_s
+        for run in (lean, with_optimizer(lean, expert_bits=32))
+    )
+    assert lean_s >= 3 * plain_s if card.products == "float16" else lean_s == plain_s
 
 
 def test_the_outer_state_is_forecast_on_disk_and_not_in_memory(tmp_path):
