@@ -228,29 +228,37 @@ def expired(
     now_unix_s: float,
     needed: Collection[str] = (),
     older_bytes_max: int = 0,
+    unaligned: Collection[str] = (),
 ) -> list[Checkpoint]:
     """Return what may be deleted: all but each part's newest `kept`, and anything too old.
 
     Always retained: the newest overall, the newest of each `needed` part, and those that less frequent
     writers likely share (for interval n, the newest multiples of 2n, 4n and 8n; see `cadence`).
     Checkpoints at doubling ages are also retained, youngest first, within `older_bytes_max`.
+
+    Args:
+      unaligned: parts that no other node must have at the same version. Their multiples count
+        toward `older_bytes_max` too.
     """
     newest_first = sorted(checkpoints, key=lambda c: c.manifest.order, reverse=True)
     stay = set(map(id, newest_first[:1]))  # a moe host would hash hundreds of manifests per write
     by_part: dict[str, list[Checkpoint]] = {}
     for checkpoint in newest_first:
         by_part.setdefault(checkpoint.manifest.part, []).append(checkpoint)
+    older: list[Checkpoint] = []
     for part, of_part in by_part.items():
         newest = of_part[:kept]
         stay.update(map(id, newest[:1]) if part in needed else ())
         # Version 0 (an untrained part) is a multiple of everything, so it implies no interval.
         interval = max((v & -v for c in newest if (v := c.manifest.version)), default=1)
-        recent = newest + [
+        shared = [
             next((c for c in of_part if c.manifest.version % (interval << k) == 0), newest[0])
             for k in (1, 2, 3)
         ]
+        recent = newest if part in unaligned else newest + shared
+        older += shared
         stay |= {id(c) for c in recent if now_unix_s - c.manifest.written_unix_s <= age_max_s}
-    for checkpoint in _at_doubling_ages(newest_first):
+    for checkpoint in older + _at_doubling_ages(newest_first):
         manifest = checkpoint.manifest
         if id(checkpoint) not in stay and now_unix_s - manifest.written_unix_s <= age_max_s:
             older_bytes_max -= manifest.byte_count

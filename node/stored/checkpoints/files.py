@@ -55,6 +55,8 @@ class CheckpointFiles:
         self._cpu_s = 0.0
         """CPU time spent copying and writing."""
         self._written = 0
+        self.unaligned: set[str] = set()
+        """See `expired`."""
 
     @property
     def size_bytes(self) -> int:
@@ -227,6 +229,7 @@ class CheckpointFiles:
                 now_unix_s=unix_s(),
                 needed=needed,
                 older_bytes_max=self._config.checkpoints_older_mb * 10**6,
+                unaligned=self.unaligned,
             )
             self._delete(gone)
         except Exception:

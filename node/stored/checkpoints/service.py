@@ -163,6 +163,8 @@ class Checkpoints:
         self, part: Part, compute: ComputeThread, *, last: bool = False, any_version: bool = False
     ) -> None:
         """Checkpoint a part if it is due. Returns once it is copied or, with `last`, written."""
+        if any_version:
+            self._files.unaligned.add(part.name)
         if last:
             await self.save(part, compute)
             await self.save_best()

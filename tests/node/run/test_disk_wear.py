@@ -80,3 +80,18 @@ def test_the_limit_is_for_all_experts_together(tmp_path, monkeypatch):
     found = written(tmp_path, monkeypatch, sizes, offer)
     assert 7e9 < sum(manifest.byte_count for manifest in found) / HOURS <= 10e9
     assert Counter(manifest.part for manifest in found).keys() == sizes.keys()
+
+
+@pytest.mark.parametrize("any_version", [True, False])
+def test_further_large_checkpoints_stay_only_if_other_nodes_need_the_same_steps(
+    tmp_path, monkeypatch, any_version
+):
+    stored = []
+
+    async def offer(checkpoints, step):
+        stored.append(len(list(tmp_path.rglob("*.safetensors"))))
+        await checkpoints.offer(part("outer", step), COMPUTE, any_version=any_version)
+
+    # Above `checkpoints_older_mb`, and due every 85 steps, so that some versions are even.
+    written(tmp_path, monkeypatch, {"outer": 2.125e9}, offer)
+    assert max(stored) == 3 if any_version else max(stored) > 3
