@@ -87,12 +87,20 @@ class Snapshots:
                 return None
             snapshot = self.find(name, part.version)
             if snapshot is None:
+                if not offered:
+                    self._make_room()
                 version, packed = await self._copy(part)
                 snapshot = await run_sized(
                     self._codec, len(packed.data), packed.hashed, name, version
                 )
             self.keep(snapshot, offered=offered)
             return snapshot
+
+    def _make_room(self) -> None:
+        """Evict a large snapshot before its successor is copied, so that the disk never has both."""
+        asked = self._asked
+        if asked and len(asked) == asked.maxlen and asked[0].spooled is not None:
+            asked.popleft()
 
     async def _copy(self, part: Part) -> tuple[int, Packed]:
         def copy() -> tuple[int, Packed]:

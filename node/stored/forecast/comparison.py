@@ -9,6 +9,7 @@ from typing import Final
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.modes import info_of
+from murmura.node.stored.forecast.disk import DiskUse
 from murmura.node.stored.forecast.equivalents import in_other_modes, with_best_activations
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware, SampleRate
 from murmura.node.stored.forecast.measuring import measure_speed
@@ -40,6 +41,8 @@ class Planned:
     better_method: str | None = None
     better_method_scaling: Scaling | None = None
     """An outer method that beats the run's on these links, and its forecast."""
+    disk_bytes: int | None = None
+    """`DiskUse.state_bytes` in the run's own mode; None if the model's size is unknown."""
 
 
 def plans(
@@ -78,6 +81,9 @@ def plans(
             adapted = run if other is run else _adapted(other, hardware, nodes)
             planned.append(plan_for(adapted, hardware, nodes, baseline=run))
     result = Planned(hardware.alone_samples_per_second(run), tuple(planned), tuple(impossible))
+    if model := run.model.transformer:
+        disk = DiskUse.of(run, model, config.checkpoints_kept)
+        result = replace(result, disk_bytes=disk.state_bytes)
     shares_work = info_of(run.mode).shares_work(run)
     return _with_curve(result, run, hardware, nodes) if shares_work else result
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from murmura.node.machine.host.config import NodeConfig
 from murmura.node.modes import info_of
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.model import Transformer
@@ -13,8 +14,9 @@ from murmura.swarm.models import footprint
 _VALUE_BYTES: Final = 4
 _FURTHER_CHECKPOINTS: Final = 2
 """Besides the newest, a node retains earlier ones, and it writes before it deletes."""
-_ROUND_VECTORS: Final = 2
-"""The outer gradient, and the parameters with which a mean is tested."""
+_ROUND_VECTORS: Final = 4
+"""The outer gradient, the parameters with which a mean is tested, a new best model until it is
+written, and the 4-bit means of seven rounds for an absent member."""
 _WEIGHT_COPIES: Final = 2
 """The best and the final model, or a pipeline's copies of the other stages."""
 
@@ -35,11 +37,18 @@ class DiskUse:
             hosted += (checkpoints_kept + 1) * footprint.OUTER_VECTORS * trained
         if outer := outer_file_bytes(run, model):  # with a copy that is sent or received
             hosted += 2 * outer + _ROUND_VECTORS * trained
+            hosted += _older_bytes(run, checkpoint_bytes(run, model) + outer)
         if model.lora and model.base_bits < 16:  # quantized weights are cached
             hosted += footprint.frozen_bytes(model, whole)
         state = hosted // max(1, stages) + _WEIGHT_COPIES * trained
         is_whole = not model.lora or run.model.require(HuggingFaceSpec).merged
         return cls(state, _VALUE_BYTES * model.parameters if is_whole else trained)
+
+
+def _older_bytes(run: RunSpec, size_bytes: int) -> int:
+    """Return the most that checkpoints of this size take at doubling ages, by default."""
+    limit_bytes = NodeConfig().checkpoints_older_mb * 10**6
+    return min(limit_bytes, 2 * run.training.steps.bit_length() * size_bytes)
 
 
 def checkpoint_bytes(run: RunSpec, model: Transformer) -> int:

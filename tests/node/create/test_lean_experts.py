@@ -19,6 +19,7 @@ from murmura.node.stored.forecast.memory import forecasts
 from murmura.node.stored.forecast.requirements import Storage
 from murmura.node.stored.run_file.ineffective import ineffective_settings
 from murmura.node.stored.run_file.reading import check_node_options
+from murmura.protocols.collective.messages import HISTORY_MAX
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LoraSpec, MixtureSpec
 from murmura.protocols.schema import SchemaError
@@ -92,8 +93,10 @@ def test_a_slow_link_does_not_choose_a_method_that_they_exclude():
 
 def test_plan_says_that_they_fit_and_why_other_modes_lack_them():
     machines = {"compute": FlopRate.of_gpu(), "memory": (MACHINE.memory,)}
-    found = plans(planned(3), NodeConfig(), nodes=4, upload_bytes_s=2.5e6, seconds=0, **machines)
+    run = planned(3)
+    found = plans(run, NodeConfig(), nodes=4, upload_bytes_s=2.5e6, seconds=0, **machines)
     assert (found.plans[0].mode, found.plans[0].fits) == ("collective", True)
+    assert found.disk_bytes == DiskUse.of(run, run.model, 3).state_bytes
     assert any("gossip cannot have 16-bit experts" in line for line in found.impossible)
 
 
@@ -117,6 +120,18 @@ def test_the_outer_state_is_forecast_on_disk_and_not_in_memory(tmp_path):
     assert (
         Storage.of(run, NodeConfig(checkpoints=False, model="."), tmp_path).disk_bytes(1) == outer
     )
+
+
+@pytest.mark.parametrize("billions", [0.08, 3])
+def test_the_disk_forecast_covers_the_files_of_a_long_run(billions):
+    """The temporary ones are an outer gradient, its remainder, a tested mean and a new best model."""
+    run = planned(billions, expert_bits=16)
+    vector = 4 * run.model.parameters
+    checkpoints = 3 * (checkpoint_bytes(run, run.model) + 2 * vector) + 2e9  # with older ones
+    being_written, outer, served, best, temporary = 2, 2, 2, 2, 4
+    past_rounds = (HISTORY_MAX - 1) / 8
+    peak = checkpoints + vector * (being_written + outer + served + best + temporary + past_rounds)
+    assert peak <= DiskUse.of(run, run.model, 3).state_bytes <= 1.1 * peak
 
 
 @pytest.mark.parametrize(

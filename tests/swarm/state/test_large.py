@@ -241,3 +241,26 @@ def test_a_state_arrives_over_a_slow_uplink_but_not_at_a_trickle(bytes_per_s, ar
             return False
 
     assert trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0)) == arrives
+
+
+def test_a_large_snapshot_is_gone_before_its_successor_is_copied(tmp_path, monkeypatch):
+    treat_as_large(monkeypatch)
+    version, had_first = 1, []
+
+    def state():
+        had_first.append(snapshots.find("p", 1) is not None)
+        return version, MIXED
+
+    snapshots = Snapshots(
+        lambda name: Part(name, version, state, lambda _: None), COMPUTE, COMPUTE, folder=tmp_path
+    )
+
+    async def main():
+        nonlocal version
+        assert await snapshots.take("p") is await snapshots.take("p")
+        version = 2
+        await snapshots.take("p")
+
+    trio.run(main)
+    assert had_first == [False, False]
+    assert snapshots.find("p", 2)

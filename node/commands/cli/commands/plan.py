@@ -31,7 +31,7 @@ from murmura.node.stored.forecast.hardware import FlopRate, Hardware, SampleRate
 from murmura.node.stored.forecast.job import job_seconds
 from murmura.node.stored.forecast.stated import StatedMachines
 from murmura.protocols.run.traits import Feature, traits_of
-from murmura.protocols.shown import counted, duration, shown
+from murmura.protocols.shown import counted, duration, shown, size_text
 from murmura.swarm.planning.estimates import ASSUMED_UPLOAD_BYTES_S
 
 if TYPE_CHECKING:
@@ -230,6 +230,11 @@ def _lines(
         )
     yield "Speedup is relative to one machine's time to the same loss."
     yield "Memory is a node's peak, host and GPU together. With less free memory, it uses less."
+    if planned.disk_bytes:
+        yield (
+            f"Disk: about {size_text(planned.disk_bytes)} per node in {run.mode} mode,"
+            " besides the data, a base model and exports."
+        )
     samples = (run.training.steps - run.first_step) * run.training.batch
     for row in planned.plans:
         if (times := round(row.samples_per_second * row.seconds / samples)) > 1:
