@@ -56,10 +56,10 @@ jobs:
           kubectl config set-context --current --namespace murmura
       - name: Start a founder and two joiners
         run: |
-          # The runner has fewer cores than three pods request.
+          # The runner has fewer cores and less memory than three pods request.
           apply() {
             kubectl kustomize "deploy/kubernetes/overlays/$1" \
-              | yq '(select(.kind == "StatefulSet") | .spec.template.spec.containers[0].resources.requests.cpu) = "250m"' \
+              | yq '(select(.kind == "StatefulSet") | .spec.template.spec.containers[0].resources.requests) = {"cpu": "250m", "memory": "2Gi"}' \
               | kubectl apply -f -
           }
           {

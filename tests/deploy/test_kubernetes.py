@@ -5,8 +5,6 @@ from __future__ import annotations
 import importlib
 import importlib.util
 import re
-import shutil
-import subprocess
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
@@ -17,12 +15,10 @@ from murmura.node.daemon.monitoring.liveness import TASK_S_MAX
 from murmura.node.http.access import HEALTH
 from murmura.node.machine.host.config import KEYS, NodeConfig, env_name, load
 from murmura.node.machine.host.http_address import parse_address
-from testkit.patience import PATIENCE_S
+from testkit.node.processes import REPOSITORY
+from tests.deploy.manifests import copy_manifests, kustomize, needs_kubectl, render
 
-yaml = pytest.importorskip("yaml")
-
-MANIFESTS: Final = Path(__file__).resolve().parents[2] / "deploy" / "kubernetes"
-OVERLAYS: Final = ("cpu", "gpu", "multi-gpu", "spot", "first")
+OVERLAYS: Final = ("cpu", "gpu", "multi-gpu", "spot", "first", "train")
 SAVING_S: Final = 5.0
 """What a node may take after its drain."""
 MARGIN_S: Final = 5.0
@@ -30,49 +26,20 @@ MARGIN_S: Final = 5.0
 SPOT_GRACE_S: Final = 15.0
 """What GKE leaves to pods of a spot machine."""
 
-pytestmark = [
-    pytest.mark.process,
-    pytest.mark.skipif(shutil.which("kubectl") is None, reason="kubectl is not installed"),
-]
+pytestmark = [pytest.mark.process, needs_kubectl]
 needs_schemas = pytest.mark.skipif(
     importlib.util.find_spec("kubernetes_validate") is None,
     reason="kubernetes-validate is not installed",
 )
 
 
-def _kustomize(overlay: Path) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        ["kubectl", "kustomize", str(overlay)],
-        capture_output=True,
-        text=True,
-        timeout=PATIENCE_S,
-        check=False,
-    )
-
-
-def _copy(folder: Path) -> Path:
-    """Copy the manifests without the invite and the run file that an operator may have put there."""
-    without = shutil.ignore_patterns("invite.txt", "run.toml")
-    return Path(shutil.copytree(MANIFESTS, folder / "kubernetes", ignore=without))
-
-
 @pytest.fixture(scope="module")
 def rendered(tmp_path_factory: pytest.TempPathFactory) -> Any:
     """Give a function: name of an overlay -> its resources by kind."""
-    copy = _copy(tmp_path_factory.mktemp("manifests"))
+    copy = copy_manifests(tmp_path_factory.mktemp("manifests"))
     (copy / "join" / "invite.txt").write_text("murmura1test\n", "utf-8")
     (copy / "overlays" / "first" / "run.toml").write_text('name = "test"\n', "utf-8")
-
-    @cache
-    def render(overlay: str) -> dict[str, dict[str, Any]]:
-        shown = _kustomize(copy / "overlays" / overlay)
-        assert shown.returncode == 0, shown.stderr
-        resources = list(yaml.safe_load_all(shown.stdout))
-        by_kind = {resource["kind"]: resource for resource in resources}
-        assert len(by_kind) == len(resources)
-        return by_kind
-
-    return render
+    return cache(lambda overlay: render(copy / "overlays" / overlay))
 
 
 def _pod(resources: dict[str, dict[str, Any]]) -> dict[str, Any]:
@@ -83,6 +50,36 @@ def _pod(resources: dict[str, dict[str, Any]]) -> dict[str, Any]:
 def _environment(resources: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
     (container,) = _pod(resources)["containers"]
     return {item["name"]: item for item in container["env"]}
+
+
+def _claims(resources: dict[str, dict[str, Any]]) -> dict[str, str]:
+    """Return the sizes of the volumes that outlive a pod."""
+    return {
+        claim["metadata"]["name"]: claim["spec"]["resources"]["requests"]["storage"]
+        for claim in resources["StatefulSet"]["spec"]["volumeClaimTemplates"]
+    }
+
+
+@pytest.mark.parametrize("overlay", OVERLAYS)
+def test_a_pod_has_the_memory_and_disk_of_the_quick_start(rendered: Any, overlay: str) -> None:
+    readme = (REPOSITORY / "README.md").read_text("utf-8")
+    ((memory_gb, disk_gb),) = re.findall(r"(\d+) GB of memory and up to (\d+) GB of disk", readme)
+    (container,) = _pod(rendered(overlay))["containers"]
+    requested, limit = (
+        int(container["resources"][kind]["memory"].removesuffix("Gi"))
+        for kind in ("requests", "limits")
+    )
+    assert int(memory_gb) <= requested < limit
+    assert int(disk_gb) < int(_claims(rendered(overlay))["state"].removesuffix("Gi"))
+
+
+def test_both_founders_have_the_same_address_and_no_budget_of_their_own(rendered: Any) -> None:
+    first, train = rendered("first"), rendered("train")
+    assert _environment(train)["MURMURA_ANNOUNCE"] == _environment(first)["MURMURA_ANNOUNCE"]
+    assert train["StatefulSet"]["metadata"] == first["StatefulSet"]["metadata"]
+    assert train["Service"] == first["Service"]
+    assert train["StatefulSet"]["spec"]["replicas"] == 1
+    assert "PodDisruptionBudget" not in train
 
 
 @pytest.mark.parametrize("overlay", OVERLAYS)
@@ -110,12 +107,12 @@ def test_a_pod_may_do_nothing_but_its_work(rendered: Any, overlay: str) -> None:
     assert pod["automountServiceAccountToken"] is False
     assert pod["securityContext"]["runAsNonRoot"] is True
     assert pod["securityContext"]["runAsUser"] != 0
-    (container,) = pod["containers"]
-    assert container["securityContext"] == {
-        "allowPrivilegeEscalation": False,
-        "readOnlyRootFilesystem": True,
-        "capabilities": {"drop": ["ALL"]},
-    }
+    for container in (*pod.get("initContainers", ()), *pod["containers"]):
+        assert container["securityContext"] == {
+            "allowPrivilegeEscalation": False,
+            "readOnlyRootFilesystem": True,
+            "capabilities": {"drop": ["ALL"]},
+        }
 
 
 @pytest.mark.parametrize("overlay", OVERLAYS)
@@ -129,8 +126,7 @@ def test_what_a_node_writes_is_on_a_volume(rendered: Any, overlay: str) -> None:
     # Below the mount, not the mount: that one belongs to root, and the node refuses it.
     assert mounts[state.parent] == "state"
     assert mounts[runtime.parent] == "runtime"
-    (claim,) = resources["StatefulSet"]["spec"]["volumeClaimTemplates"]
-    assert claim["metadata"]["name"] == "state"
+    assert list(_claims(resources)) == (["state", "files"] if overlay == "train" else ["state"])
     # Else the kubelet opens the identity to the group at each start, and the node refuses it.
     assert _pod(resources)["securityContext"]["fsGroupChangePolicy"] == "OnRootMismatch"
 
@@ -203,7 +199,7 @@ def test_the_invite_reaches_the_node_as_a_secret(rendered: Any) -> None:
 def test_a_file_that_is_still_to_be_written_is_named(
     tmp_path: Path, overlay: str, missing: str
 ) -> None:
-    shown = _kustomize(_copy(tmp_path) / "overlays" / overlay)
+    shown = kustomize(copy_manifests(tmp_path) / "overlays" / overlay)
     assert shown.returncode != 0
     assert missing in shown.stderr
 

@@ -85,14 +85,15 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
+          # Enough to tune all weights of a 135M model. `murmura plan` forecasts the needs of another run.
           resources:
             requests:
               cpu: "1"
-              memory: 2Gi
+              memory: 6Gi
             # No CPU limit: the request sets its share, and throttling this node would delay its peers.
             # The node restarts its transport at a quarter of the memory limit, and at 1 GiB at most.
             limits:
-              memory: 4Gi
+              memory: 8Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

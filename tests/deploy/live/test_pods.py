@@ -61,7 +61,7 @@ def test_a_restricted_namespace_admits_the_overlay_and_its_pods(cluster, manifes
     cluster.create_restricted_namespace(overlay)
     applied = _apply(cluster, overlay, manifests / "overlays" / overlay)
     assert applied.returncode == 0, applied.stderr
-    until(lambda: len(_pods(cluster, overlay)) == (1 if overlay == "first" else 2))
+    until(lambda: len(_pods(cluster, overlay)) == (1 if overlay in ("first", "train") else 2))
 
 
 def test_a_restricted_namespace_objects_to_a_privilege(cluster, manifests):

@@ -1,13 +1,12 @@
-# The node that starts a run inside the cluster. The others join with its invite.
+# The node that starts a public run from a run file. The others join with its invite.
 # `bases` and `patchesStrategicMerge` are deprecated, but work in old and new kustomize.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 bases:
-  - ../../base
+  - ../../founder
 nameSuffix: -first
 patchesStrategicMerge:
   - node.yaml
-  - disruption.yaml
 # First put the run file in this directory.
 configMapGenerator:
   - name: murmura-run
