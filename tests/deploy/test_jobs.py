@@ -153,5 +153,5 @@ def test_a_team_goes_through_three_modes_with_an_eviction_in_each(manifests, new
         until(lambda pod=pod: training(pod.status()).get("finished"))
         assert pod.status()["run"]["private"]
     owner.murmura("export", state / "gossip.safetensors")
-    assert len(list(state.glob("node/runs/*/final*"))) == 2
+    assert len(list(state.glob("node/runs/*/final.safetensors"))) == 2
     assert [pod.evict() for pod in pods] == [0, 0, 0]
