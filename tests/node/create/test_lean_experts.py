@@ -11,6 +11,7 @@ from murmura.node.commands.create.fitting import NeedsStagesError
 from murmura.node.commands.create.planning import planned_draft
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
+from murmura.node.stored.forecast.cards import CARDS
 from murmura.node.stored.forecast.comparison import plans
 from murmura.node.stored.forecast.disk import DiskUse, checkpoint_bytes
 from murmura.node.stored.forecast.hardware import FlopRate
@@ -18,6 +19,7 @@ from murmura.node.stored.forecast.memory import forecasts
 from murmura.node.stored.forecast.requirements import Storage
 from murmura.node.stored.run_file.ineffective import ineffective_settings
 from murmura.node.stored.run_file.reading import check_node_options
+from murmura.protocols.collective.messages import HISTORY_MAX
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LoraSpec, MixtureSpec
 from murmura.protocols.schema import SchemaError
@@ -91,9 +93,21 @@ def test_a_slow_link_does_not_choose_a_method_that_they_exclude():
 
 def test_plan_says_that_they_fit_and_why_other_modes_lack_them():
     machines = {"compute": FlopRate.of_gpu(), "memory": (MACHINE.memory,)}
-    found = plans(planned(3), NodeConfig(), nodes=4, upload_bytes_s=2.5e6, seconds=0, **machines)
+    run = planned(3)
+    found = plans(run, NodeConfig(), nodes=4, upload_bytes_s=2.5e6, seconds=0, **machines)
     assert (found.plans[0].mode, found.plans[0].fits) == ("collective", True)
+    assert found.disk_bytes == DiskUse.of(run, run.model, 3).state_bytes
     assert any("gossip cannot have 16-bit experts" in line for line in found.impossible)
+
+
+@pytest.mark.parametrize("card", CARDS, ids=lambda card: card.key)
+def test_only_a_card_with_float16_products_trains_them_more_slowly(card):
+    lean = planned(0.2, expert_bits=16)
+    lean_s, plain_s = (
+        FlopRate.of_gpu(card).speed(run, 1e9).sample_s
+        for run in (lean, with_optimizer(lean, expert_bits=32))
+    )
+    assert lean_s >= 3 * plain_s if card.products == "float16" else lean_s == plain_s
 
 
 def test_the_outer_state_is_forecast_on_disk_and_not_in_memory(tmp_path):
@@ -106,6 +120,18 @@ def test_the_outer_state_is_forecast_on_disk_and_not_in_memory(tmp_path):
     assert (
         Storage.of(run, NodeConfig(checkpoints=False, model="."), tmp_path).disk_bytes(1) == outer
     )
+
+
+@pytest.mark.parametrize("billions", [0.08, 3])
+def test_the_disk_forecast_covers_the_files_of_a_long_run(billions):
+    """The temporary ones are an outer gradient, its remainder, a tested mean and a new best model."""
+    run = planned(billions, expert_bits=16)
+    vector = 4 * run.model.parameters
+    checkpoints = 3 * (checkpoint_bytes(run, run.model) + 2 * vector) + 2e9  # with older ones
+    being_written, outer, served, best, temporary = 2, 2, 2, 2, 4
+    past_rounds = (HISTORY_MAX - 1) / 8
+    peak = checkpoints + vector * (being_written + outer + served + best + temporary + past_rounds)
+    assert peak <= DiskUse.of(run, run.model, 3).state_bytes <= 1.1 * peak
 
 
 @pytest.mark.parametrize(
