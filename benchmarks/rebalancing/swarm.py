@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.balance import Balance
+from murmura.protocols.pipeline.members.balance import Balance
+from murmura.protocols.pipeline.members.placement import MemberStatus, Staffing
 from murmura.protocols.pipeline.messages import JoinWanted
-from murmura.protocols.pipeline.placement import MemberStatus, Staffing
 from murmura.protocols.pipeline.view import Member
 
 STEP_S: Final = 10

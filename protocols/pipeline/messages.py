@@ -118,7 +118,7 @@ class JoinWanted:
 
     incarnation: Natural
     stage: Annotated[int, Range(0, 1023)] | None = None
-    """None leaves the choice to the leader (protocols.pipeline.placement)."""
+    """None leaves the choice to the leader (protocols.pipeline.members.placement)."""
     holds: HeldState | None = None
     fits: Stages = ()
     flops: Flops = 0.0

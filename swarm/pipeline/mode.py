@@ -20,12 +20,12 @@ from murmura.protocols.frames import Limits
 from murmura.protocols.health import GRACE_S
 from murmura.protocols.ids import PeerID
 from murmura.protocols.model_standing import ModelStanding
+from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.copies.core import Copies
 from murmura.protocols.pipeline.copies.messages import COPIES_SERVICE
-from murmura.protocols.pipeline.holders import Holders
-from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.performance import PERFORMANCE_SERVICE
-from murmura.protocols.pipeline.restart import INCOMPLETE
+from murmura.protocols.pipeline.recovery.holders import Holders
+from murmura.protocols.pipeline.recovery.restart import INCOMPLETE
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Record, is_of_history, term_of_step

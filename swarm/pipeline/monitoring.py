@@ -13,7 +13,6 @@ import trio
 from murmura.protocols.formats import EMPTY, Format
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.holders import Holders
 from murmura.protocols.pipeline.performance import (
     PERFORMANCE_SERVICE,
     Capacity,
@@ -22,6 +21,7 @@ from murmura.protocols.pipeline.performance import (
     loading_hosts,
     performance_untrusted,
 )
+from murmura.protocols.pipeline.recovery.holders import Holders
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import Member, Record
 from murmura.protocols.status.pipeline import (

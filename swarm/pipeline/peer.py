@@ -25,6 +25,7 @@ from murmura.protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.pipeline.calls import ClaimCall, SettleCall
+from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.events import (
     Admitted,
     ApplyStep,
@@ -46,14 +47,11 @@ from murmura.protocols.pipeline.events import (
     TallyChanged,
 )
 from murmura.protocols.pipeline.grants import Verifier, statement
-from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.messages import Announcement, HeldState, Lease, Message, Reduce
 from murmura.protocols.pipeline.progress import reduce_bytes_max, transfer_s, work_s_max
-from murmura.protocols.pipeline.restart_messages import GoBack, Offer, RestartCast, Running
-from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.pipeline.term import shown
-from murmura.protocols.pipeline.trainer import Trainer
-from murmura.protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.recovery.restart_messages import GoBack, Offer, RestartCast, Running
+from murmura.protocols.pipeline.routing.trainer import Trainer
+from murmura.protocols.pipeline.routing.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,
@@ -70,6 +68,8 @@ from murmura.protocols.pipeline.trainer_events import (
     TrainerEvent,
     TrainerTick,
 )
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Member, Record
 from murmura.protocols.ports import VerifySignature
 from murmura.protocols.run import RunSpec

@@ -10,7 +10,7 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.ids import RunID
-from murmura.protocols.pipeline.restart_messages import Offer
+from murmura.protocols.pipeline.recovery.restart_messages import Offer
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import Record, leads_to
 from murmura.swarm.mode import RunContext

@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from murmura.protocols.pipeline.audits.core import Audits
-from murmura.protocols.pipeline.leader import Leader
-from murmura.protocols.pipeline.restart import Restart
+from murmura.protocols.pipeline.consensus.leader import Leader
+from murmura.protocols.pipeline.recovery.restart import Restart
 from murmura.swarm.pipeline.audits.examining import Examiner
 from murmura.swarm.pipeline.recovery.rollback import Rollback
 from testkit.world.exports import model_hash

@@ -107,8 +107,8 @@ def test_branches_that_look_alike_have_names_of_their_own() -> None:
 
 
 def test_cores_that_were_imported_unmarked_are_noticed() -> None:
-    importlib.import_module("murmura.protocols.pipeline.leader")
-    with pytest.raises(RuntimeError, match=r"protocols\.pipeline\.leader"):
+    importlib.import_module("murmura.protocols.pipeline.consensus.leader")
+    with pytest.raises(RuntimeError, match=r"protocols\.pipeline\.consensus\.leader"):
         Recorder(MEASURED.modules).install()
 
 
@@ -168,7 +168,7 @@ def digest_of_trace(seed: int) -> str:
 
 def marked_digest(seed: int) -> str:
     """Run in a process whose cores are marked."""
-    from murmura.protocols.pipeline import leader
+    from murmura.protocols.pipeline.consensus import leader
 
     assert "_marks_" in vars(leader)
     return digest_of_trace(seed)

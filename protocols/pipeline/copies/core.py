@@ -28,7 +28,6 @@ from typing import Final, assert_never
 
 from murmura.protocols.core import Received, Send, Tick
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.backoff import Backoff
 from murmura.protocols.pipeline.copies.departure import Departure
 from murmura.protocols.pipeline.copies.events import (
     Capture,
@@ -56,6 +55,7 @@ from murmura.protocols.pipeline.copies.pacing import LINK_SHARE
 from murmura.protocols.pipeline.copies.rounds import Rounds
 from murmura.protocols.pipeline.copies.waiting import Waiting
 from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.members.backoff import Backoff
 from murmura.protocols.pipeline.view import leads_to
 
 EXACT_ROUND_S: Final = 120.0

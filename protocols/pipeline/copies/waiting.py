@@ -10,7 +10,7 @@ After a failed audit there is nothing to wait for, except the eviction of the fa
 from __future__ import annotations
 
 from murmura.protocols.pipeline.copies.holdings import Holdings
-from murmura.protocols.pipeline.lost_majority import LOST_SILENCES
+from murmura.protocols.pipeline.recovery.lost_majority import LOST_SILENCES
 
 
 class Waiting:

@@ -19,7 +19,7 @@ from murmura.protocols.pipeline.audits.messages import (
     TraceCall,
     TraceWanted,
 )
-from murmura.protocols.pipeline.member import Ledger
+from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.progress import RATE_MIN
 from murmura.swarm.calls import Answer, Incoming, Refusal
 from murmura.swarm.calls.rpc import Rpc

@@ -19,7 +19,7 @@ from murmura.protocols.earlier_names import formerly
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.calls import WorkCall, WorkReply
-from murmura.protocols.pipeline.route import Kind
+from murmura.protocols.pipeline.routing.route import Kind
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import View
 from murmura.swarm.calls import CALL_FAILURES, Refusal, WireTensor

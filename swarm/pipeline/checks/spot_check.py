@@ -23,8 +23,8 @@ from torch import Tensor
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.routing.trainer_events import AskStage
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.pipeline.trainer_events import AskStage
 from murmura.protocols.pipeline.view import View
 from murmura.protocols.run import RunSpec
 from murmura.swarm.calls import CALL_FAILURES, Refusal, WireTensor

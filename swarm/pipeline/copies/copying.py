@@ -34,7 +34,7 @@ from murmura.protocols.pipeline.copies.messages import (
     CopyMessage,
     Inventory,
 )
-from murmura.protocols.pipeline.holders import Holders
+from murmura.protocols.pipeline.recovery.holders import Holders
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming, Refusal
 from murmura.swarm.data.errors import DataError

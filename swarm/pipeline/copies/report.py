@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.copies.core import Copies
 from murmura.protocols.pipeline.copies.messages import Copy
-from murmura.protocols.pipeline.holders import Holders
-from murmura.protocols.pipeline.member import Ledger
+from murmura.protocols.pipeline.recovery.holders import Holders
 from murmura.protocols.shown import counted, duration
 from murmura.protocols.status.pipeline import CopiesStatus, HandoverStatus, StageCopyRow
 from murmura.swarm.pipeline.copies.copying import Copying

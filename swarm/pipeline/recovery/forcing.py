@@ -8,7 +8,7 @@ from typing import Final, Protocol
 
 import trio
 
-from murmura.protocols.pipeline.failover import FailoverTimer
+from murmura.protocols.pipeline.recovery.failover import FailoverTimer
 from murmura.protocols.shown import duration
 from murmura.swarm.pipeline.recovery.restarting import Restarting
 from murmura.swarm.pipeline.recovery.rollback import Member, Rollback

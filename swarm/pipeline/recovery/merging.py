@@ -1,4 +1,4 @@
-"""The shell of `protocols.pipeline.merge`: looks for other histories of the run while this node is a member."""
+"""The shell of `protocols.pipeline.recovery.merge`: looks for other histories of the run while this node is a member."""
 
 from __future__ import annotations
 
@@ -9,10 +9,17 @@ from typing import Final
 import trio
 
 from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.events import LedgerSettings
-from murmura.protocols.pipeline.member import Ledger
-from murmura.protocols.pipeline.merge import Ask, Call, GiveWay, Merge, MergeEffect, shared_step
-from murmura.protocols.pipeline.restart_messages import Back, Running
+from murmura.protocols.pipeline.recovery.merge import (
+    Ask,
+    Call,
+    GiveWay,
+    Merge,
+    MergeEffect,
+    shared_step,
+)
+from murmura.protocols.pipeline.recovery.restart_messages import Back, Running
 from murmura.protocols.pipeline.term import history_of, shown
 from murmura.protocols.pipeline.view import Record
 from murmura.protocols.shown import counted

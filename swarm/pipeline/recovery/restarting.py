@@ -1,4 +1,4 @@
-"""The shell of `protocols.pipeline.restart`: this node's checkpoints, its vote file and the `restart` service."""
+"""The shell of `protocols.pipeline.recovery.restart`: this node's checkpoints, its vote file and the `restart` service."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.pipeline.events import LedgerSettings
-from murmura.protocols.pipeline.former_members import FormerMembers, decides_after
-from murmura.protocols.pipeline.restart import Phase, Restart
-from murmura.protocols.pipeline.restart_events import (
+from murmura.protocols.pipeline.recovery.former_members import FormerMembers, decides_after
+from murmura.protocols.pipeline.recovery.restart import Phase, Restart
+from murmura.protocols.pipeline.recovery.restart_events import (
     Begin,
     Disk,
     Effect,
@@ -33,7 +33,7 @@ from murmura.protocols.pipeline.restart_events import (
     VoteWritten,
     WriteVote,
 )
-from murmura.protocols.pipeline.restart_messages import OFFERS_MAX, Offer, RestartMessage
+from murmura.protocols.pipeline.recovery.restart_messages import OFFERS_MAX, Offer, RestartMessage
 from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Member, Record
 from murmura.protocols.schema import SchemaError, decode

@@ -1,4 +1,4 @@
-"""The shell of `protocols.pipeline.lost_majority`: detects that a run must roll back, and tells the other members."""
+"""The shell of `protocols.pipeline.recovery.lost_majority`: detects that a run must roll back, and tells the other members."""
 
 from __future__ import annotations
 
@@ -8,10 +8,14 @@ from typing import Final, Protocol
 import trio
 
 from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.events import LedgerSettings
-from murmura.protocols.pipeline.lost_majority import LOST_SILENCES, LostMajority, LostStages
-from murmura.protocols.pipeline.member import Ledger
-from murmura.protocols.pipeline.restart_messages import Back, GoBack, RestartCast, Running
+from murmura.protocols.pipeline.recovery.lost_majority import (
+    LOST_SILENCES,
+    LostMajority,
+    LostStages,
+)
+from murmura.protocols.pipeline.recovery.restart_messages import Back, GoBack, RestartCast, Running
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.calls import Caller
 from murmura.swarm.pipeline.transfer.rpcs import RESTART

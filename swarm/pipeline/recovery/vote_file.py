@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from murmura.protocols.ids import RunID
-from murmura.protocols.pipeline.restart_events import Vote
+from murmura.protocols.pipeline.recovery.restart_events import Vote
 from murmura.protocols.schema import Natural, SchemaError, decode, encode
 from murmura.swarm.state.files import sync_path
 from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed

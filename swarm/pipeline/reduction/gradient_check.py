@@ -1,6 +1,6 @@
 """A replica's check of the gradients and sums that it received, before it lets the step commit.
 
-`protocols.pipeline.screening` chooses what is recomputed. The choice is made after the other replicas
+`protocols.pipeline.steps.screening` chooses what is recomputed. The choice is made after the other replicas
 have delivered, so they cannot be honest only when checked.
 """
 
@@ -20,9 +20,9 @@ from torch import Tensor
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import StartReduce
 from murmura.protocols.pipeline.progress import RATE_MIN, reduce_bytes_max
-from murmura.protocols.pipeline.rejections import Rejection
-from murmura.protocols.pipeline.screening import Observed, Screening
 from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.steps.rejections import Rejection
+from murmura.protocols.pipeline.steps.screening import Observed, Screening
 from murmura.protocols.pipeline.view import View, ids_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.averaging.butterfly import part_slices

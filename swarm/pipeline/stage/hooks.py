@@ -54,4 +54,4 @@ class PeerHooks:
     audit_chosen: Callable[[int], None] = lambda step: None
     """Called when the leader has chosen that step. The stage still has the state before it."""
     may_replace_history: Callable[[PeerID], bool] = lambda peer: False
-    """See `protocols.pipeline.merge.Merge`."""
+    """See `protocols.pipeline.recovery.merge.Merge`."""

@@ -31,11 +31,11 @@ from murmura.protocols.pipeline.calls import (
     WorkCall,
     WorkReply,
 )
+from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.grants import Verifier
-from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.pipeline.tally import Attempt, Work
-from murmura.protocols.pipeline.tally import Refusal as TallyRefusal
+from murmura.protocols.pipeline.steps.tally import Attempt, Work
+from murmura.protocols.pipeline.steps.tally import Refusal as TallyRefusal
 from murmura.protocols.pipeline.view import ids_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor

@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.calls import ClaimCall, ClaimReply, SettleCall, SettleReply
+from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.grants import Grant, Verifier
-from murmura.protocols.pipeline.member import Ledger
-from murmura.protocols.pipeline.tally import Attempt, Tally
-from murmura.protocols.pipeline.tally import Refusal as TallyRefusal
+from murmura.protocols.pipeline.steps.tally import Attempt, Tally
+from murmura.protocols.pipeline.steps.tally import Refusal as TallyRefusal
 from murmura.protocols.pipeline.view import MICROBATCHES_MAX, pack_ids, unpack_ids
 from murmura.swarm.calls import Answer, Refusal
 from murmura.swarm.pipeline.transfer.rpcs import CLAIM, SETTLE

@@ -31,9 +31,7 @@ from murmura.protocols.pipeline.calls import (
 )
 from murmura.protocols.pipeline.grants import Grant
 from murmura.protocols.pipeline.progress import RATE_MIN, ProgressQuery, transfer_s, work_s_max
-from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.pipeline.tally import Attempt, Settled
-from murmura.protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.routing.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,
@@ -45,6 +43,8 @@ from murmura.protocols.pipeline.trainer_events import (
     SettleAnswered,
     TrainerEvent,
 )
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.steps.tally import Attempt, Settled
 from murmura.protocols.pipeline.view import pack_ids, unpack_ids
 from murmura.protocols.replies import ErrorCode, Hello
 from murmura.protocols.run import RunSpec

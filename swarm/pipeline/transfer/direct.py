@@ -24,7 +24,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.calls import DirectCall, FetchCall, Made, PushCall, WorkCall
 from murmura.protocols.pipeline.progress import RATE_MIN
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.pipeline.tally import Attempt
+from murmura.protocols.pipeline.steps.tally import Attempt
 from murmura.protocols.replies import ErrorCode
 from murmura.protocols.run import RunSpec
 from murmura.swarm.calls import (

@@ -12,8 +12,8 @@ import trio
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.calls import STAGE_SERVICE, WorkCall
+from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.events import Progressed
-from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.progress import RATE_MIN, ProgressQuery, ProgressReport
 from murmura.protocols.pipeline.view import mask_of, pack_ids
 from murmura.swarm.calls import CALL_FAILURES, Caller, CallTimeoutError, Incoming, Refusal

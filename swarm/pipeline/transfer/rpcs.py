@@ -31,7 +31,10 @@ from murmura.protocols.pipeline.progress import (
     RECEIVING,
     progress_call_untrusted,
 )
-from murmura.protocols.pipeline.restart_messages import decode_restart_untrusted, encode_restart
+from murmura.protocols.pipeline.recovery.restart_messages import (
+    decode_restart_untrusted,
+    encode_restart,
+)
 from murmura.protocols.schema import encode_for_peers
 from murmura.swarm.calls.rpc import Rpc
 

@@ -9,6 +9,7 @@ from typing import cast
 
 from murmura.protocols.core import ContactsFound, Received, Send, Tick
 from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.events import (
     Effect,
     Event,
@@ -19,7 +20,6 @@ from murmura.protocols.pipeline.events import (
     StateLoaded,
     TallyChanged,
 )
-from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.messages import HeldState, Message, WorkWanted
 from murmura.protocols.pipeline.view import Member, Record
 

@@ -8,7 +8,7 @@ from murmura.protocols.pipeline.copies import waiting
 from murmura.protocols.pipeline.copies.core import Copies
 from murmura.protocols.pipeline.copies.holdings import Holdings
 from murmura.protocols.pipeline.copies.rounds import INTERVAL_S, Rounds
-from murmura.protocols.pipeline.restart import Restart
+from murmura.protocols.pipeline.recovery.restart import Restart
 from tests.sim.copies.world import STEP_S, CopyWorld
 from tests.sim.engine.checker import Checker
 from tests.sim.restart.checkers import ByWordOnly, OldIsOver, OneHistory, VoteBeforeWord

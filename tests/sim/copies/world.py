@@ -24,8 +24,8 @@ from murmura.protocols.pipeline.copies.events import (
 )
 from murmura.protocols.pipeline.copies.holdings import newest_complete
 from murmura.protocols.pipeline.copies.messages import Copy, Inventory, Round
-from murmura.protocols.pipeline.restart_events import Begin
-from murmura.protocols.pipeline.restart_messages import Offer
+from murmura.protocols.pipeline.recovery.restart_events import Begin
+from murmura.protocols.pipeline.recovery.restart_messages import Offer
 from tests.sim.restart.disk import SimDisk, root_of
 from tests.sim.restart.faults import RestartFaults
 from tests.sim.restart.peer import RestartPeer

@@ -11,6 +11,8 @@ from typing import Final
 from tests.sim.engine.subject import Measured
 
 _CORES: Final = Path(__file__).parents[3] / "protocols" / "pipeline"
+_FOLDERS: Final = ("", "steps", "members", "routing", "consensus", "recovery")
+"""Copies and audits have their own simulators."""
 _SHELL_ONLY: Final = (
     "__init__",
     "calls",
@@ -89,8 +91,9 @@ _EXCUSED: Final = {
 
 MEASURED: Final = Measured(
     {
-        f"murmura.protocols.pipeline.{path.stem}": path
-        for path in sorted(_CORES.glob("*.py"))
+        ".".join(filter(None, ("murmura.protocols.pipeline", folder, path.stem))): path
+        for folder in _FOLDERS
+        for path in sorted((_CORES / folder).glob("*.py"))
         if path.stem not in (*_SHELL_ONLY, *_FROM_DISK)
     },
     _EXCUSED,

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.grants import Grant
-from murmura.protocols.pipeline.leases import first_generation
 from murmura.protocols.pipeline.messages import (
     Accept,
     Accepted,
@@ -32,12 +31,13 @@ from murmura.protocols.pipeline.messages import (
     TallyReport,
     WorkWanted,
 )
-from murmura.protocols.pipeline.tally import Attempt
-from murmura.protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.routing.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,
 )
+from murmura.protocols.pipeline.steps.leases import first_generation
+from murmura.protocols.pipeline.steps.tally import Attempt
 from murmura.protocols.pipeline.view import Ballot, Member, Record, ids_of, pack_ids
 from tests.sim.pipeline.stage import MakeEvent, signature_for
 

@@ -28,13 +28,13 @@ from murmura.protocols.pipeline.messages import (
     TallyReport,
     WorkWanted,
 )
-from murmura.protocols.pipeline.tally import Settled
-from murmura.protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.routing.trainer_events import (
     CallAnswered,
     ClaimAnswered,
     SettleAnswered,
     TrainerEvent,
 )
+from murmura.protocols.pipeline.steps.tally import Settled
 from murmura.protocols.pipeline.view import Ballot, Record, pack_ids, unpack_ids
 from tests.sim.pipeline.stage import MakeEvent
 

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from murmura.protocols.pipeline.tally import Attempt
-from murmura.protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.routing.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,
     TrainerEvent,
 )
+from murmura.protocols.pipeline.steps.tally import Attempt
 from murmura.protocols.pipeline.view import Record
 
 

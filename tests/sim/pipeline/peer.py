@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, TypeAlias, assert_never
 
 from murmura.protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
 from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.events import (
     LAST_RECORDS_MAX,
     Admitted,
@@ -25,10 +26,9 @@ from murmura.protocols.pipeline.events import (
     StartReduce,
     StopWanted,
 )
-from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.messages import Announcement, HeldState, Lease, Message, Records
-from murmura.protocols.pipeline.trainer import Trainer
-from murmura.protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.routing.trainer import Trainer
+from murmura.protocols.pipeline.routing.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,

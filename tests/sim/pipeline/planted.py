@@ -7,25 +7,20 @@ from typing import Any, Final
 from unittest import mock
 
 from murmura.protocols.core import Blame
-from murmura.protocols.pipeline import (
+from murmura.protocols.pipeline import view as views
+from murmura.protocols.pipeline.consensus import (
     announcements,
-    balance,
     candidacy,
-    coverage,
     history,
     leader,
-    leases,
     member,
-    membership,
-    placement,
-    reducing,
     sources,
     succession,
-    tally,
 )
-from murmura.protocols.pipeline import trainer as trainer_core
-from murmura.protocols.pipeline import view as views
 from murmura.protocols.pipeline.events import Admitted, DiscardGradient
+from murmura.protocols.pipeline.members import balance, membership, placement
+from murmura.protocols.pipeline.routing import trainer as trainer_core
+from murmura.protocols.pipeline.steps import coverage, leases, reducing, tally
 from tests.sim.engine.subject import Planted
 from tests.sim.pipeline import stage as pipeline_stage
 from tests.sim.pipeline.checkers.aborted_changes_nothing import AbortedChangesNothing

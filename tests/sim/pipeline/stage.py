@@ -27,8 +27,7 @@ from murmura.protocols.pipeline.events import (
     TallyChanged,
 )
 from murmura.protocols.pipeline.grants import Grant
-from murmura.protocols.pipeline.tally import Attempt, Refusal, Settled, Tally, Work
-from murmura.protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.routing.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,
@@ -38,6 +37,7 @@ from murmura.protocols.pipeline.trainer_events import (
     SettleAnswered,
     TrainerEvent,
 )
+from murmura.protocols.pipeline.steps.tally import Attempt, Refusal, Settled, Tally, Work
 from murmura.protocols.pipeline.view import MICROBATCHES_MAX, Ballot, Record, ids_of
 from murmura.protocols.replies import ErrorCode
 from murmura.protocols.state import (

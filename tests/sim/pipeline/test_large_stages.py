@@ -11,7 +11,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import LedgerSettings, Progressed
 from murmura.protocols.pipeline.messages import HeldState
 from murmura.protocols.pipeline.progress import RATE_MIN, ProgressReport
-from murmura.protocols.pipeline.trainer_events import AskStage
+from murmura.protocols.pipeline.routing.trainer_events import AskStage
 from murmura.protocols.pipeline.view import Record, mask_of, pack_ids
 from tests.sim.pipeline.faults import PipelineFaults
 from tests.sim.pipeline.peer import PipelinePeer

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from murmura.protocols.pipeline.events import LedgerSettings, ReduceFinished
-from murmura.protocols.pipeline.rejections import Rejection, is_rejection
+from murmura.protocols.pipeline.steps.rejections import Rejection, is_rejection
 from tests.sim.pipeline.faults import PipelineFaults
 from tests.sim.pipeline.peer import PipelinePeer
 from tests.sim.pipeline.world import PipelineWorld

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
+from murmura.protocols.pipeline.consensus.leader import Phase
 from murmura.protocols.pipeline.events import LedgerSettings
-from murmura.protocols.pipeline.leader import Phase
 from tests.sim.pipeline.faults import PipelineFaults
 from tests.sim.pipeline.peer import PipelinePeer
 from tests.sim.pipeline.world import PipelineWorld

@@ -12,7 +12,7 @@ from murmura.protocols.core import Send
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import LedgerSettings
 from murmura.protocols.pipeline.messages import Lease
-from murmura.protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.routing.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,

@@ -1,6 +1,6 @@
 """Which core the seeds must walk through, and which of its branches no seed can take.
 
-A branch that is excused has a unit test instead (tests/protocols/pipeline/test_restart.py).
+A branch that is excused has a unit test instead (tests/protocols/pipeline/recovery/test_restart.py).
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ _EXCUSED: Final = {
 
 MEASURED: Final = Measured(
     {
-        "murmura.protocols.pipeline.former_members": _CORES / "former_members.py",
-        "murmura.protocols.pipeline.resume_quorum": _CORES / "resume_quorum.py",
-        "murmura.protocols.pipeline.restart": _CORES / "restart.py",
-        "murmura.protocols.pipeline.merge": _CORES / "merge.py",
+        "murmura.protocols.pipeline.recovery.former_members": _CORES / "former_members.py",
+        "murmura.protocols.pipeline.recovery.resume_quorum": _CORES / "resume_quorum.py",
+        "murmura.protocols.pipeline.recovery.restart": _CORES / "restart.py",
+        "murmura.protocols.pipeline.recovery.merge": _CORES / "merge.py",
     },
     _EXCUSED,
 )

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from murmura.protocols.pipeline.merge import GiveWay
-from murmura.protocols.pipeline.restart_events import Begin, NoteTerm, Tell, WriteVote
-from murmura.protocols.pipeline.restart_messages import (
+from murmura.protocols.pipeline.recovery.merge import GiveWay
+from murmura.protocols.pipeline.recovery.restart_events import Begin, NoteTerm, Tell, WriteVote
+from murmura.protocols.pipeline.recovery.restart_messages import (
     Back,
     Decided,
     RestartAccepted,

@@ -7,9 +7,9 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.former_members import FormerMembers, decides_after
-from murmura.protocols.pipeline.restart_events import Disk, Vote
-from murmura.protocols.pipeline.restart_messages import Offer
+from murmura.protocols.pipeline.recovery.former_members import FormerMembers, decides_after
+from murmura.protocols.pipeline.recovery.restart_events import Disk, Vote
+from murmura.protocols.pipeline.recovery.restart_messages import Offer
 from murmura.protocols.pipeline.view import Record, is_of_history
 
 OFFERS_KEPT = 3

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.restart_messages import Running
+from murmura.protocols.pipeline.recovery.restart_messages import Running
 from murmura.protocols.pipeline.term import begun_alone
 from murmura.protocols.pipeline.view import Fork, Member, Record
 from tests.sim.engine.faults import Faults, Injector, count, never, share, source

@@ -7,10 +7,10 @@ from collections import deque
 from typing import TYPE_CHECKING, Any
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.lost_majority import LostMajority
-from murmura.protocols.pipeline.merge import Ask, Call, GiveWay, Merge
-from murmura.protocols.pipeline.restart import Phase, Restart
-from murmura.protocols.pipeline.restart_events import (
+from murmura.protocols.pipeline.recovery.lost_majority import LostMajority
+from murmura.protocols.pipeline.recovery.merge import Ask, Call, GiveWay, Merge
+from murmura.protocols.pipeline.recovery.restart import Phase, Restart
+from murmura.protocols.pipeline.recovery.restart_events import (
     Begin,
     Disk,
     Heard,
@@ -22,7 +22,7 @@ from murmura.protocols.pipeline.restart_events import (
     VoteWritten,
     WriteVote,
 )
-from murmura.protocols.pipeline.restart_messages import Back, RestartMessage, Running
+from murmura.protocols.pipeline.recovery.restart_messages import Back, RestartMessage, Running
 from murmura.protocols.pipeline.term import history_of, shown
 from murmura.protocols.pipeline.view import Record
 from tests.sim.engine.peer import SimPeer

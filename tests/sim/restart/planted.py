@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline import merge, restart
-from murmura.protocols.pipeline.merge import Merge
-from murmura.protocols.pipeline.restart import Phase, Restart
-from murmura.protocols.pipeline.restart_events import Begin, Tell, Vote, WriteVote
-from murmura.protocols.pipeline.restart_messages import Offer
+from murmura.protocols.pipeline.recovery import merge, restart
+from murmura.protocols.pipeline.recovery.merge import Merge
+from murmura.protocols.pipeline.recovery.restart import Phase, Restart
+from murmura.protocols.pipeline.recovery.restart_events import Begin, Tell, Vote, WriteVote
+from murmura.protocols.pipeline.recovery.restart_messages import Offer
 from murmura.protocols.pipeline.view import Record, View
 from tests.sim.engine.subject import Planted
 from tests.sim.restart import disk

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import LedgerSettings
-from murmura.protocols.pipeline.restart import _voters
+from murmura.protocols.pipeline.recovery.restart import _voters
 from murmura.protocols.pipeline.term import history_of, shown
 from murmura.protocols.pipeline.view import Ballot, Member, Record, StageCommit, is_of_history
 from tests.sim.engine.checker import Checker

@@ -16,9 +16,9 @@ from murmura.protocols.handshake import protocol_of
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.pipeline.calls import WorkCall
 from murmura.protocols.pipeline.grants import Grant, statement
-from murmura.protocols.pipeline.leases import first_generation
 from murmura.protocols.pipeline.messages import Message, encode_message
 from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.steps.leases import first_generation
 from murmura.protocols.pipeline.view import pack_ids
 from murmura.protocols.replies import ErrorCode, Hello
 from murmura.protocols.run import RunSpec

@@ -5,7 +5,7 @@ import itertools
 
 import pytest
 
-from murmura.protocols.pipeline.matching import Rating, moves_by_speed
+from murmura.protocols.pipeline.members.matching import Rating, moves_by_speed
 from murmura.protocols.pipeline.view import Member
 from testkit import virtual_time
 from testkit.fakes.signer import SeededSigner

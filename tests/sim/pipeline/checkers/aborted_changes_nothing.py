@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from murmura.protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.routing.trainer_events import (
     RecordLearned,
 )
 from murmura.protocols.pipeline.view import ids_of

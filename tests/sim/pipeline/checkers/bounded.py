@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from murmura.protocols.pipeline.history import HISTORY_RECORDS
-from murmura.protocols.pipeline.leases import first_generation
-from murmura.protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.consensus.history import HISTORY_RECORDS
+from murmura.protocols.pipeline.routing.trainer_events import (
     AskStage,
 )
+from murmura.protocols.pipeline.steps.leases import first_generation
 from tests.sim.engine.checker import on
 from tests.sim.pipeline.checkers.checker import Checker
 from tests.sim.pipeline.notes import Decided

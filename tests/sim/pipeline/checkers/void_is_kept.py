@@ -8,12 +8,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, TypeAlias
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.tally import Attempt, Settled, Tally
-from murmura.protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.routing.trainer_events import (
     AskStage,
     CallFailed,
     SettleAnswered,
 )
+from murmura.protocols.pipeline.steps.tally import Attempt, Settled, Tally
 from tests.sim.engine.checker import on
 from tests.sim.pipeline.checkers.checker import Checker
 from tests.sim.pipeline.notes import CallEnded, Counted, Decided, SaidVoid

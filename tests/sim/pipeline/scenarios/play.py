@@ -15,7 +15,7 @@ from murmura.protocols.core import Blame
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import LedgerSettings
 from murmura.protocols.pipeline.messages import Message
-from murmura.protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.routing.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,

@@ -8,8 +8,9 @@ import pytest
 import torch
 import trio
 
-from murmura.protocols.pipeline import screening, wiring
-from murmura.protocols.pipeline.tally import Attempt
+from murmura.protocols.pipeline.routing import wiring
+from murmura.protocols.pipeline.steps import screening
+from murmura.protocols.pipeline.steps.tally import Attempt
 from murmura.protocols.run import DeadlineSpec
 from murmura.swarm.calls import Answer
 from murmura.swarm.pipeline import peer as peer_module

@@ -13,8 +13,8 @@ from torch import Tensor
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.grants import Grant
-from murmura.protocols.pipeline.tally import Attempt
-from murmura.protocols.pipeline.trainer_events import AskStage
+from murmura.protocols.pipeline.routing.trainer_events import AskStage
+from murmura.protocols.pipeline.steps.tally import Attempt
 from murmura.swarm.calls import CallTimeoutError, WireTensor
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.checks.spot_check import Answered, SpotChecker

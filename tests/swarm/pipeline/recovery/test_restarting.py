@@ -13,8 +13,8 @@ import trio
 
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.pipeline.events import LedgerSettings
-from murmura.protocols.pipeline.restart_events import Disk
-from murmura.protocols.pipeline.restart_messages import Offer
+from murmura.protocols.pipeline.recovery.restart_events import Disk
+from murmura.protocols.pipeline.recovery.restart_messages import Offer
 from murmura.protocols.pipeline.view import Ballot, Member, Record, StageCommit
 from murmura.protocols.schema import encode
 from murmura.swarm.pipeline.recovery.journal import Journal

@@ -11,8 +11,8 @@ import trio.testing
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import LedgerSettings
-from murmura.protocols.pipeline.lost_majority import LOST_SILENCES
-from murmura.protocols.pipeline.restart_messages import (
+from murmura.protocols.pipeline.recovery.lost_majority import LOST_SILENCES
+from murmura.protocols.pipeline.recovery.restart_messages import (
     Back,
     GoBack,
     Offer,

@@ -8,7 +8,7 @@ import msgpack
 import pytest
 
 from murmura.protocols.ids import RunID
-from murmura.protocols.pipeline.restart_events import Vote
+from murmura.protocols.pipeline.recovery.restart_events import Vote
 from murmura.protocols.pipeline.view import Ballot
 from murmura.swarm.pipeline.recovery.vote_file import Kept, read_vote, write_vote
 from murmura.swarm.state.sealed import FileRefusedError

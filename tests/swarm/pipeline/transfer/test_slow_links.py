@@ -10,7 +10,7 @@ import torch
 import trio
 import trio.testing
 
-from murmura.protocols.pipeline.member import Ledger
+from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.run import DeadlineSpec
 from murmura.swarm.calls.channel import Channel
 from murmura.swarm.pipeline.peer import ledger_settings
@@ -49,7 +49,7 @@ def tensors_sent(monkeypatch):
 
     monkeypatch.setattr(Channel, "send", counting)
     monkeypatch.setattr(
-        "murmura.protocols.pipeline.screening.Screening.to_recompute", lambda *_, **__: []
+        "murmura.protocols.pipeline.steps.screening.Screening.to_recompute", lambda *_, **__: []
     )
     return sent
 
@@ -87,7 +87,9 @@ def test_links_that_slow_down_repeat_no_transfer(tensors_sent, direct, stages, t
 
 @pytest.mark.slow
 def test_a_long_step_stays_direct_with_a_small_cache(tensors_sent, monkeypatch):
-    monkeypatch.setattr("murmura.protocols.pipeline.trainer.Trainer._in_flight_max", lambda _: 1)
+    monkeypatch.setattr(
+        "murmura.protocols.pipeline.routing.trainer.Trainer._in_flight_max", lambda _: 1
+    )
     run = wide_run(direct=True, microbatches=12, sequences=1)
 
     async def main():

@@ -1,0 +1,1 @@
+"""Agreement on the log of records: a peer's roles, elections and catching up."""

@@ -1,0 +1,1 @@
+"""How a run continues after it has lost its majority, or has forked."""

@@ -1,0 +1,1 @@
+"""The trainer, which takes each microbatch through one replica of every stage."""
