@@ -15,7 +15,7 @@ import trio
 
 from benchmarks.expert_rpc_work import SPECS, Timed, in_threads, make_module, rows_of
 from benchmarks.workers import answer_line
-from murmura.moe.peer import ExpertPeer, PeerSettings
+from murmura.moe.calls.peer import ExpertPeer, PeerSettings
 from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.p2pd.host import P2pdHost

@@ -18,7 +18,7 @@ import click
 from torch import Tensor
 
 from benchmarks.workers import processor
-from murmura.moe.server import Expert, ExpertServer
+from murmura.moe.calls.server import Expert, ExpertServer
 from murmura.node.commands.cli import main as murmura
 from murmura.node.commands.demo.scenarios.moe.plan import NODES, make_plan
 from murmura.node.machine.control.local import LocalNode

@@ -25,7 +25,7 @@ from sklearn.datasets import load_digits
 from torch import Tensor, nn
 
 import murmura
-from murmura.moe.errors import TooFewExpertsError
+from murmura.moe.calls.errors import TooFewExpertsError
 
 PEERS = 4
 NEEDED = 3

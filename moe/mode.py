@@ -1,4 +1,4 @@
-"""The `moe` mode: hosts experts, has the trunk trained (`moe.training`), and reports status."""
+"""The `moe` mode: hosts experts, has the trunk trained (`moe.trunk.training`), and reports status."""
 
 from __future__ import annotations
 
@@ -14,28 +14,28 @@ import msgpack
 import trio
 from torch import Tensor
 
-from murmura.moe.architecture import architecture_of
-from murmura.moe.capacity import expert_bytes_max, find_capacity
-from murmura.moe.disk import part_name, part_of
-from murmura.moe.exporting import Exporting
-from murmura.moe.final_record import FINAL_PART
-from murmura.moe.forecast import expert_count, expert_parameters, trunk_parameters
-from murmura.moe.gathering import LiveExperts
+from murmura.moe.calls.layer_calls import LayerCalls
+from murmura.moe.calls.layer_host import LayerHost
+from murmura.moe.calls.peer import ExpertPeer, PeerSettings
+from murmura.moe.calls.server import ROWS_MAX
+from murmura.moe.checks.probes import ExpertProbe, LayerProbe, Prober
 from murmura.moe.huggingface.rows import RowCodec
-from murmura.moe.info import MODE, checkpoint_parts
-from murmura.moe.layer_calls import LayerCalls
-from murmura.moe.layer_client import LayerClient
-from murmura.moe.layer_host import LayerHost
-from murmura.moe.layer_trainer import LayerTrainer
-from murmura.moe.outcome import COMPLETE, FORCE_HINT, Outcome
-from murmura.moe.peer import ExpertPeer, PeerSettings
-from murmura.moe.placing import ExpertPlacing
-from murmura.moe.probes import ExpertProbe, LayerProbe, Prober
-from murmura.moe.server import ROWS_MAX
-from murmura.moe.stored import HeldPart, Inventory, store_inventory
+from murmura.moe.placement.capacity import expert_bytes_max, find_capacity
+from murmura.moe.placement.placing import ExpertPlacing
+from murmura.moe.planning.final_record import FINAL_PART
+from murmura.moe.planning.forecast import expert_count, expert_parameters, trunk_parameters
+from murmura.moe.planning.info import MODE, checkpoint_parts
+from murmura.moe.result.exporting import Exporting
+from murmura.moe.result.gathering import LiveExperts
+from murmura.moe.result.outcome import COMPLETE, FORCE_HINT, Outcome
+from murmura.moe.result.stored import HeldPart, Inventory, store_inventory
+from murmura.moe.storage.disk import part_name, part_of
 from murmura.moe.table import call_figures, expert_rows, host_rows
-from murmura.moe.task import ByteTrainer
-from murmura.moe.training import Trainer, TrunkSetup, TrunkTraining
+from murmura.moe.trunk.architecture import architecture_of
+from murmura.moe.trunk.layer_client import LayerClient
+from murmura.moe.trunk.layer_trainer import LayerTrainer
+from murmura.moe.trunk.task import ByteTrainer
+from murmura.moe.trunk.training import Trainer, TrunkSetup, TrunkTraining
 from murmura.protocols.founding import MODEL_HOLDER
 from murmura.protocols.frames import Limits, number_untrusted
 from murmura.protocols.ids import PeerID

@@ -20,10 +20,10 @@ import torch
 import trio
 from torch import Tensor, nn
 
-from murmura.moe.info import MODE
-from murmura.moe.network import Answered, ExpertNetwork
-from murmura.moe.peer import ExpertPeer, PeerSettings
-from murmura.moe.server import ROWS_MAX, Expert
+from murmura.moe.calls.network import Answered, ExpertNetwork
+from murmura.moe.calls.peer import ExpertPeer, PeerSettings
+from murmura.moe.calls.server import ROWS_MAX, Expert
+from murmura.moe.planning.info import MODE
 from murmura.moe.table import call_figures
 from murmura.protocols.frames import Limits
 from murmura.protocols.moe.uid import ExpertUID, Grid

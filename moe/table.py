@@ -5,8 +5,8 @@ from __future__ import annotations
 import functools
 from collections.abc import Mapping, Sequence
 
-from murmura.moe.layer import LayerStats
-from murmura.moe.peer import ExpertPeer
+from murmura.moe.calls.peer import ExpertPeer
+from murmura.moe.trunk.layer import LayerStats
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.dispatch import Dispatch
 from murmura.protocols.moe.generation import changes

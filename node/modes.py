@@ -9,7 +9,7 @@ import importlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from murmura.moe.info import INFO as MOE
+from murmura.moe.planning.info import INFO as MOE
 from murmura.protocols.run.tables import register_table
 from murmura.swarm.collective.info import INFO as COLLECTIVE
 from murmura.swarm.gossip.info import INFO as GOSSIP

@@ -20,8 +20,8 @@ import transformers
 import trio
 
 from benchmarks.byzantine.split_model import CONTEXT, Inputs, write_inputs
-from murmura.moe.samples import Samples
-from murmura.moe.spot_check import SpotChecker
+from murmura.moe.calls.samples import Samples
+from murmura.moe.checks.spot_check import SpotChecker
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.checks.standing import Standing, Verdict
 from testkit.attacks.experts import BFLOAT16, FAULTS, accuse_falsely, inject

@@ -20,8 +20,8 @@ import trio
 from tokenizers import ByteLevelBPETokenizer
 from torch import Tensor
 
-from murmura.moe.layer_host import LayerHost
-from murmura.moe.layer_trainer import LayerTrainer
+from murmura.moe.calls.layer_host import LayerHost
+from murmura.moe.trunk.layer_trainer import LayerTrainer
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.moe.settings import MoeSpec, grids_of
 from murmura.protocols.run import RunSpec

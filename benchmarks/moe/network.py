@@ -1,4 +1,4 @@
-"""A slow and lossy network in virtual time, which replaces real hosts for `moe.layer`."""
+"""A slow and lossy network in virtual time, which replaces real hosts for `moe.trunk.layer`."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ import torch
 from torch import Tensor
 
 from benchmarks.moe.clock import Clock
-from murmura.moe.network import Answered
-from murmura.moe.server import Expert
+from murmura.moe.calls.network import Answered
+from murmura.moe.calls.server import Expert
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.messages import Output
 from murmura.protocols.moe.uid import ExpertUID, Grid

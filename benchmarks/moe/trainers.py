@@ -20,9 +20,9 @@ from torch import Tensor, nn
 
 from benchmarks.moe.clock import Clock
 from benchmarks.moe.network import EmulatedExperts, Seen, Weather
-from murmura.moe.errors import TooFewExpertsError
-from murmura.moe.layer import RemoteMixtureOfExperts
-from murmura.moe.server import Expert, build_expert
+from murmura.moe.calls.errors import TooFewExpertsError
+from murmura.moe.calls.server import Expert, build_expert
+from murmura.moe.trunk.layer import RemoteMixtureOfExperts
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.run import AdamWSpec
 from murmura.swarm.data.samples import Samples, Split

@@ -22,9 +22,9 @@ from benchmarks.moe.clock import Clock
 from benchmarks.moe.network import EmulatedExperts, Seen, Weather
 from benchmarks.moe.trainers import ADAM, Condition
 from benchmarks.papers.byte_model import MODEL, VALIDATION_SEQUENCES, text_spec
-from murmura.moe.model import build_feed_forward
-from murmura.moe.server import build_expert
-from murmura.moe.task import MoeTask
+from murmura.moe.calls.server import build_expert
+from murmura.moe.trunk.model import build_feed_forward
+from murmura.moe.trunk.task import MoeTask
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import RunSpec, TrainingSpec
 from murmura.swarm.hosting.schedule import learning_rate

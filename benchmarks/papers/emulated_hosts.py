@@ -16,8 +16,8 @@ import torch
 import trio
 from torch import Tensor, nn
 
-from murmura.moe.layer import RemoteMixtureOfExperts
-from murmura.moe.peer import PeerSettings
+from murmura.moe.calls.peer import PeerSettings
+from murmura.moe.trunk.layer import RemoteMixtureOfExperts
 from murmura.protocols.moe.uid import Grid
 from testkit.moe.nodes import SGD, WIDTH, Node, in_thread, nodes
 

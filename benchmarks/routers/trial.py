@@ -12,10 +12,10 @@ from torch import Tensor
 
 from benchmarks.moe.clock import Clock
 from benchmarks.moe.network import EmulatedExperts, Weather
-from murmura.moe.model import build_feed_forward, mixtures
-from murmura.moe.network import Answered
-from murmura.moe.server import build_expert
-from murmura.moe.task import MoeTask
+from murmura.moe.calls.network import Answered
+from murmura.moe.calls.server import build_expert
+from murmura.moe.trunk.model import build_feed_forward, mixtures
+from murmura.moe.trunk.task import MoeTask
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.run import ByteTransformerSpec, RunSpec

@@ -29,7 +29,7 @@ Tickets: TypeAlias = dict[Hashable, Ticket]
 
 
 class Client(Protocol):
-    """See `moe.layer_client`."""
+    """See `moe.trunk.layer_client`."""
 
     rows_max: int
 

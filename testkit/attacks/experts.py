@@ -14,8 +14,8 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
-from murmura.moe.placing import ExpertPlacing
-from murmura.moe.server import Expert, ExpertServer
+from murmura.moe.calls.server import Expert, ExpertServer
+from murmura.moe.placement.placing import ExpertPlacing
 
 
 def _unchanged(values: Tensor) -> Tensor:

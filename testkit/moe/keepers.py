@@ -13,8 +13,8 @@ from unittest.mock import patch
 import torch
 import trio
 
-from murmura.moe.model import build_feed_forward
-from murmura.moe.placing import ExpertPlacing
+from murmura.moe.placement.placing import ExpertPlacing
+from murmura.moe.trunk.model import build_feed_forward
 from murmura.node.machine.host.config import load
 from murmura.node.machine.host.identity import verify_signature
 from murmura.node.stored.checkpoints.service import Checkpoints

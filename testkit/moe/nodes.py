@@ -11,7 +11,7 @@ import torch
 import trio
 from torch import Tensor, nn
 
-from murmura.moe.peer import ExpertPeer, PeerSettings
+from murmura.moe.calls.peer import ExpertPeer, PeerSettings
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.moe.layer_calls import LAYER_LIMITS

@@ -10,8 +10,8 @@ from benchmarks.moe.clock import Clock
 from benchmarks.moe.network import EmulatedExperts, Weather
 from benchmarks.moe.report import best_rates, clustered_error, figures
 from benchmarks.moe.trainers import ADAM, Condition, Outcome, Run, Sizes, block
-from murmura.moe.layer import RemoteMixtureOfExperts
-from murmura.moe.server import build_expert
+from murmura.moe.calls.server import build_expert
+from murmura.moe.trunk.layer import RemoteMixtureOfExperts
 from murmura.protocols.moe.uid import Grid
 from murmura.swarm.data.digits import read_digits
 from murmura.swarm.data.samples import Split, standardised

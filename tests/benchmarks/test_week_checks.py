@@ -101,7 +101,7 @@ BUGS = {
         during("leave", "leave", Plan("moe, full machines", "guests")),
         {"node.daemon.handlers.replacing._hand_over": no_handover},
     ),
-    "honest_blamed": (MIXTURE, {"moe.recompute.is_far": lambda *_: True}),
+    "honest_blamed": (MIXTURE, {"moe.checks.recompute.is_far": lambda *_: True}),
     "honest_suspended": (
         Plan("collective, reserve", "guests"),
         {
@@ -111,7 +111,7 @@ BUGS = {
     ),
     "failed_failovers": (
         dataclasses.replace(MIXTURE, has_failover=True),
-        {"moe.outcome.Outcome.stop_waiting": lambda self: "injected"},
+        {"moe.result.outcome.Outcome.stop_waiting": lambda self: "injected"},
     ),
     "wrong_results": (GOSSIP, {STEP: scaled_steps(0.1)}),
 }
@@ -174,7 +174,7 @@ def test_a_warning_excuses_only_a_loss_of_its_size(warning, is_enough):
 
 @pytest.mark.slow
 def test_a_wait_that_passes_for_work_is_caught(monkeypatch):
-    monkeypatch.setattr("murmura.moe.layer_client.mark_waiting", advance)
+    monkeypatch.setattr("murmura.moe.trunk.layer_client.mark_waiting", advance)
     plan = Plan(
         kind="moe, full machines",
         setup="job",

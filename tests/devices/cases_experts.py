@@ -9,9 +9,9 @@ import pytest
 import torch
 import trio
 
+from murmura.moe.calls.samples import ROWS_CHECKED, Source
 from murmura.moe.huggingface.rows import Rows
-from murmura.moe.layer import RemoteMixtureOfExperts
-from murmura.moe.samples import ROWS_CHECKED, Source
+from murmura.moe.trunk.layer import RemoteMixtureOfExperts
 from murmura.protocols.moe.layer_calls import Microbatch
 from murmura.protocols.moe.messages import Backward, Stepped
 from testkit.moe.huggingface.runs import published_run

@@ -7,7 +7,7 @@ import pytest
 import torch
 import torch.nn.functional as F
 
-from murmura.moe.errors import TooFewExpertsError
+from murmura.moe.calls.errors import TooFewExpertsError
 from tests.examples.loading import example
 from tests.examples.rounds import TRAIN
 

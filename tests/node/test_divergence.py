@@ -5,7 +5,7 @@ import math
 import pytest
 import trio
 
-from murmura.moe.server import ExpertServer
+from murmura.moe.calls.server import ExpertServer
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.divergence import HALTED
 from murmura.swarm.calls import Refusal
@@ -99,7 +99,7 @@ def test_experts_that_overflow_halt_the_trainer(tmp_path, monkeypatch, is_finite
 
     write_run(tmp_path, "moe", steps=2)
     if is_finite:
-        monkeypatch.setattr("murmura.moe.layer.absurd", lambda sizes, _: range(len(sizes)))
+        monkeypatch.setattr("murmura.moe.trunk.layer.absurd", lambda sizes, _: range(len(sizes)))
     else:
         monkeypatch.setattr(ExpertServer, "forward", overflow)
     assert "NaN or infinity" in outcome(tmp_path)["problems"][0]

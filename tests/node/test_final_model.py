@@ -10,8 +10,8 @@ import weakref
 
 import pytest
 
-from murmura.moe.final_record import FINAL_PART
-from murmura.moe.result_store import ResultStore
+from murmura.moe.planning.final_record import FINAL_PART
+from murmura.moe.result.result_store import ResultStore
 from murmura.node.daemon.monitoring.status import unhealthy_reasons
 from murmura.node.stored.checkpoints import files as checkpoint_files
 from murmura.protocols.ids import RunID

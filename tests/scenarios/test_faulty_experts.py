@@ -4,7 +4,7 @@ from unittest import mock
 
 import pytest
 
-from murmura.moe.samples import Samples
+from murmura.moe.calls.samples import Samples
 from testkit.attacks.experts import FAULTS, apply, inject
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play

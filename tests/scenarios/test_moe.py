@@ -8,7 +8,7 @@ import pytest
 import trio
 from safetensors.torch import load_file
 
-from murmura.moe.result_store import ResultStore, hash_of
+from murmura.moe.result.result_store import ResultStore, hash_of
 from testkit.validation import byte_model_loss
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play

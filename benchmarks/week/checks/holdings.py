@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from murmura.moe.result_store import ResultStore
+from murmura.moe.result.result_store import ResultStore
 from murmura.node.machine.host.paths import Paths
 from murmura.node.modes import info_of
 from murmura.node.stored.run.disk import stored_spec

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 
-from murmura.moe.defaults import host_keys
-from murmura.moe.forecast import expert_count, experts_within
+from murmura.moe.planning.defaults import host_keys
+from murmura.moe.planning.forecast import expert_count, experts_within
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.findings import Findings

@@ -16,7 +16,6 @@ from typing import Final, Literal
 import torch
 from torch import nn
 
-from murmura.moe import layer as moe_layer
 from murmura.moe.script import (
     Hosting,
     MakeTorchOptimizer,
@@ -26,6 +25,7 @@ from murmura.moe.script import (
     grid_of,
     uid_of,
 )
+from murmura.moe.trunk import layer as moe_layer
 from murmura.node.commands.script.join import Swarm
 from murmura.node.errors import ConfigError, NodeError
 from murmura.protocols.moe.settings import COMPETE_CHALLENGERS, COMPETE_SHARE, Router, Scores
@@ -105,7 +105,7 @@ class RemoteMixtureOfExperts(moe_layer.RemoteMixtureOfExperts):
     gate's; train them with the rest of the model. `layer.balance` holds the load-balancing loss of
     the last forward pass. Add it to your loss with a small weight, such as 0.01.
 
-    The forward pass raises `murmura.moe.errors.TooFewExpertsError` if rows reach fewer than `k_min`
+    The forward pass raises `murmura.moe.calls.errors.TooFewExpertsError` if rows reach fewer than `k_min`
     experts. A retry can succeed once hosts return.
 
     Args:

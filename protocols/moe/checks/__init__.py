@@ -1,1 +1,1 @@
-"""Decides which expert hosts are faulty. The shells are `moe.spot_check` and `moe.accusing`."""
+"""Decides which expert hosts are faulty. The shells are `moe.checks.spot_check` and `moe.checks.accusing`."""

@@ -7,13 +7,13 @@ from unittest import mock
 import torch
 import trio
 
-from murmura.moe.architecture import architecture_of
+from murmura.moe.calls.layer_calls import LayerCalls
+from murmura.moe.calls.layer_host import LayerHost
+from murmura.moe.calls.samples import Samples
 from murmura.moe.huggingface.rows import Rows
-from murmura.moe.layer_calls import LayerCalls
-from murmura.moe.layer_client import LayerClient
-from murmura.moe.layer_host import LayerHost
-from murmura.moe.layer_trainer import LayerTrainer
-from murmura.moe.samples import Samples
+from murmura.moe.trunk.architecture import architecture_of
+from murmura.moe.trunk.layer_client import LayerClient
+from murmura.moe.trunk.layer_trainer import LayerTrainer
 from murmura.protocols.moe.layer_calls import LAYER_LIMITS, LAYER_SERVICE
 from murmura.protocols.moe.settings import grids_of
 from murmura.protocols.moe.uid import ExpertUID

@@ -12,13 +12,13 @@ import trio
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
+from murmura.moe.calls.samples import Source
+from murmura.moe.calls.server import build_expert
+from murmura.moe.checks.recompute import judge
 from murmura.moe.huggingface import expert_pass
 from murmura.moe.huggingface.grouped_experts import apply_experts
 from murmura.moe.huggingface.row_codings import CODINGS, Flat
 from murmura.moe.huggingface.rows import Result, RowCodec, Rows
-from murmura.moe.recompute import judge
-from murmura.moe.samples import Source
-from murmura.moe.server import build_expert
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.moe.checks.standing import Verdict
 from murmura.protocols.moe.layer_calls import BackwardPass, LayerCall, Microbatch

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 from safetensors.torch import load_file, save_file
 
-from murmura.moe.info import check_data
+from murmura.moe.planning.info import check_data
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.conflicts import ConflictError, refuse_conflicts
 from murmura.node.errors import ConfigError

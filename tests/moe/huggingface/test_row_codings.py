@@ -4,9 +4,9 @@ import pytest
 import torch
 from torch import nn
 
+from murmura.moe.calls.layer_samples import LayerRequest, LayerResponse
+from murmura.moe.checks.recompute import judge
 from murmura.moe.huggingface.rows import Result, RowCodec, Rows
-from murmura.moe.layer_samples import LayerRequest, LayerResponse
-from murmura.moe.recompute import judge
 from murmura.protocols.moe.checks.standing import Verdict
 from murmura.protocols.moe.layer_calls import LayerCall, LayerReply
 from murmura.protocols.moe.settings import MoeSpec

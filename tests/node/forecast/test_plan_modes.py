@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from murmura.moe.timing import load, step_time
+from murmura.moe.planning.timing import load, step_time
 from murmura.node.commands.cli.entry import run as cli
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.faster_mode import faster_mode_warning

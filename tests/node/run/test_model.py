@@ -11,7 +11,7 @@ import torch
 from click.testing import CliRunner
 
 import murmura
-from murmura.moe.model import build_local
+from murmura.moe.trunk.model import build_local
 from murmura.node.commands.cli.commands.generate import command
 from murmura.node.errors import ConfigError
 from murmura.protocols.moe.settings import MoeSpec

@@ -11,9 +11,9 @@ import torch
 from torch import nn
 
 import murmura
-from murmura.moe.competition import Competition
-from murmura.moe.gate import XMoeGate
 from murmura.moe.script import ScriptExpertsMode, experts_run, flat_optimizer, uid_of
+from murmura.moe.trunk.competition import Competition
+from murmura.moe.trunk.gate import XMoeGate
 from murmura.protocols.run import run_from_canonical_bytes_untrusted
 from murmura.protocols.schema import SchemaError
 

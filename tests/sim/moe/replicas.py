@@ -1,4 +1,4 @@
-"""One node's replicas in the simulator: the real core, and copies that only count their steps. See moe.replicating."""
+"""One node's replicas in the simulator: the real core, and copies that only count their steps. See moe.placement.replicating."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ _REPLICAS: Final = 5
 _FILLED: Final = 0.5
 """Share of the grid that is occupied: one expert for each node."""
 _BEAM: Final = 16
-"""What a layer asks for with k = 4 (`moe.layer`)."""
+"""What a layer asks for with k = 4 (`moe.trunk.layer`)."""
 
 
 @dataclass(slots=True)

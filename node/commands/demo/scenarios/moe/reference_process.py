@@ -16,7 +16,7 @@ from typing import Final
 import torch
 from torch import nn
 
-from murmura.moe.model import build_local, mixtures
+from murmura.moe.trunk.model import build_local, mixtures
 from murmura.node.commands.demo.baseline import (
     HELD_OUT,
     exported_module,

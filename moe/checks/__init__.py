@@ -1,0 +1,1 @@
+"""Finds faulty hosts: `calls.samples` and `probes` -> `recompute` -> `spot_check` -> `accusing`."""
